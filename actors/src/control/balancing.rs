@@ -44,7 +44,7 @@ struct Leading {
 
 /// Never ends.
 pub(crate) async fn run(parts: Arc<NodeParts>) {
-    let mut leading = None;
+    let (mut leading, mut preferred_at) = (None, None);
     loop {
         sleep(INTERVAL).await;
         let view = parts.registry_view();
@@ -52,7 +52,11 @@ pub(crate) async fn run(parts: Arc<NodeParts>) {
         if let Some(registry) =
             view.confirmed().filter(|it| is_fresh && it.version() >= WITH_TOPICS)
         {
-            prefer_leaders(&parts, &registry).await;
+            // Once all groups here have their preferred leader, that stays so until the registry or a report changes.
+            let seen = Some((registry.revision(), parts.directory.leaders.changes()));
+            if preferred_at != seen && prefer_leaders(&parts, &registry).await {
+                preferred_at = seen;
+            }
         }
         let leads =
             parts.directory.leaders.of(REGISTRY_GROUP).is_some_and(|led| led.leader == parts.node);
@@ -65,9 +69,13 @@ pub(crate) async fn run(parts: Arc<NodeParts>) {
     }
 }
 
-async fn prefer_leaders(parts: &NodeParts, registry: &Registry) {
+/// Begins the transfers that are due. Returns whether no group that is led here has a better leader, now or later.
+async fn prefer_leaders(parts: &NodeParts, registry: &Registry) -> bool {
     let steady = (parts.clock.now(), parts.settings.balance.leader_delay);
     let leaders = &parts.directory.leaders;
+    if leaders.own().iter().all(|(id, led)| balancer::better_leader(registry, *id, led).is_none()) {
+        return true;
+    }
     let transfers = leaders.take_steady(steady, TRANSFERS_MAX, |group, led| {
         let would_stay = |node: &NodeId| {
             let kind = registry.partition_of(group).map_or("", |(topic, _)| topic.kind());
@@ -85,6 +93,7 @@ async fn prefer_leaders(parts: &NodeParts, registry: &Registry) {
             .directory
             .tell(group, AskLeader { transfer_to: Some(to), reply: oneshot::channel().0 });
     }
+    false
 }
 
 impl Leading {

@@ -26,6 +26,7 @@ use polyraft_core::ids::{GroupId, LogIndex, NodeId};
 use polyraft_core::ports::Lane;
 use polyraft_core::status::Role;
 use polyraft_core::time::Moment;
+use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use crate::control::hung_actors::HungActors;
@@ -34,11 +35,11 @@ use crate::control::{lone_start, survey};
 use crate::directory::GroupCell;
 use crate::directory::bypass::Bypass;
 use crate::directory::fitness::{kind_of, voter_nodes};
-use crate::messages::disk::Ping;
 use crate::messages::group::{StepDown, TransferLeader};
+use crate::messages::reconciler::CheckAlive;
 use crate::node::node_parts::NodeParts;
 use crate::runtime::gauge_share::GaugeShare;
-use crate::runtime::mailbox::ActorKind;
+use crate::runtime::mailbox::{ActorKind, deliver_fact};
 
 /// Rounds in an election timeout.
 const ROUNDS: u32 = 4;
@@ -94,8 +95,10 @@ pub(crate) async fn watch_state_disk(parts: Arc<NodeParts>) {
         sleep(parts.election_timeout() / 2).await;
         let Some(actors) = parts.actors() else { continue };
         disk.state_stall.begin(parts.clock.now());
-        // An Err means that it has ended. The supervisor starts the next one.
-        let _ = actors.flusher.send(Ping).await;
+        let (reply, answer) = oneshot::channel();
+        deliver_fact(&actors.flusher, CheckAlive(reply));
+        // The reply is also dropped if the flusher ends. The supervisor then starts the next one.
+        let _ = answer.await;
         if !disk.is_state_full.load(Relaxed) {
             disk.state_stall.end();
         }

@@ -21,6 +21,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::control::registry_client;
+use crate::disk::log_writer_progress::STALL_MAX;
 use crate::node::node_parts::NodeParts;
 
 /// Longest that a survey takes.
@@ -137,7 +138,7 @@ pub fn upgraded(parts: &NodeParts) -> BTreeSet<NodeId> {
 pub(crate) fn inventory(parts: &NodeParts) -> Inventory {
     let stored = parts.directory.groups().into_iter().filter(|(_, cell)| cell.is_stored());
     // A replica that cannot persist or apply is healthy and follows the commit index, but is no lasting help to a quorum.
-    let persists = !parts.log_progress.is_blocked(parts.clock.now());
+    let persists = !parts.log_progress.is_full() && parts.log_stall(parts.clock.now()) < STALL_MAX;
     let held = stored.map(|(group, cell)| {
         let held = cell.with_status(|status| HeldReplica::from(status));
         let serves = held.serves && persists && cell.bypass.get().is_none();

@@ -29,7 +29,8 @@ use polyraft_core::time::Moment;
 use crate::disk::handle::DiskHandle;
 use crate::disk::panic_limit::PanicLimit;
 use crate::disk::snapshot_sessions::SnapshotSessions;
-use crate::messages::disk::{Flush, Flushed, OpenState, Ping, RemoveState};
+use crate::messages::disk::{Flush, Flushed, OpenState, RemoveState};
+use crate::messages::reconciler::CheckAlive;
 use crate::messages::snapshot::{
     EndSnapshot, InstallSnapshot, ReadSnapshot, ReceiveSnapshot, RenewSnapshots,
 };
@@ -499,10 +500,12 @@ impl Actor for StateFlusher {
 
 killable!(StateFlusher);
 
-impl Handler<Ping> for StateFlusher {
+impl Handler<CheckAlive> for StateFlusher {
     type Result = ();
 
-    fn handle(&mut self, _: Ping, _: &mut Self::Context) {}
+    fn handle(&mut self, CheckAlive(reply): CheckAlive, _: &mut Self::Context) {
+        drop(reply);
+    }
 }
 
 impl Handler<Flush> for StateFlusher {

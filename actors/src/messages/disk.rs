@@ -12,10 +12,6 @@ use crate::runtime::address::Receives;
 use crate::runtime::mailbox::messages;
 
 messages!(Appends, AppendPersisted, CreateGroup, Restore, Flush, Flushed, OpenState, RemoveState);
-messages!(Ping);
-
-/// From the reconciler to the state flusher, whose answer shows that it is not blocked. One at a time.
-pub(crate) struct Ping;
 
 /// Command from the groups of a shard: make the readies of one turn durable. A fact by its credits: a group has a
 /// bounded number of unpersisted readies, so the mailbox cannot fill.

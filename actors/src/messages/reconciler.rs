@@ -28,6 +28,7 @@ pub struct RegistryArrived {
 /// it too.
 pub struct Called;
 
-/// Command from the reconciler to a link or the log writer: drop this message. A fact by its credits: one at a time.
+/// Command from the reconciler to a link, the log writer or the state flusher: drop this message. A fact by its credits: one at
+/// a time.
 #[derive(Debug)]
 pub struct CheckAlive(pub(crate) tokio::sync::oneshot::Sender<()>);

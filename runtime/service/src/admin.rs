@@ -67,7 +67,6 @@ use crate::admin::group_ranking::{RankedGroup, Ranking, Titled};
 use crate::admin::group_rates::GroupRates;
 use crate::admin::status_report::StatusReport;
 use crate::admin::summary::SummarySource;
-use crate::cluster::wording::partition_titles;
 use crate::kinds::Kinds;
 use crate::listener::Listener;
 use crate::process::descriptors;
@@ -220,12 +219,12 @@ async fn groups(
         true => {
             let body = costliest(&node, ranking.top, ranked).await;
             let ids = body.groups.iter().map(|it| it.ranked.group.group);
-            Json(Titled { titles: partition_titles(&node.metadata(), ids), body }).into_response()
+            Json(Titled::of(&node, ids.collect(), body)).into_response()
         }
         false => {
             let body = ranking.pick(node.id().get(), node.groups().iter().map(ranked).collect());
             let ids = body.groups.iter().map(|it| it.group.group);
-            Json(Titled { titles: partition_titles(&node.metadata(), ids), body }).into_response()
+            Json(Titled::of(&node, ids.collect(), body)).into_response()
         }
     })
 }

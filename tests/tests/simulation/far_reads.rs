@@ -1,7 +1,8 @@
-//! Goal: reads that other nodes answer never go back, and never wait for an entry that does not exist.
+//! Goal: reads that other nodes answer never go back, and never wait for an entry that does not exist. etcd's clients
+//! are served by detours, and told of an outage.
 //! Method: four nodes in memory with virtual time; the fourth has no replica.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use metrics_exporter_prometheus::PrometheusBuilder;
 use polyraft::testing::harness::ledger::command;
 use polyraft::{Bytes, GroupHandle, NodeId, ReadError};
 use polyraft_actors::runtime::mailbox::ActorKind;
+use polyraft_api::etcd_words::UNHEALTHY;
 use polyraft_etcd::{Keyspaces, Lessor, client_routes};
 use polyraft_server::proto::etcdserverpb::kv_client::KvClient;
 use polyraft_server::proto::etcdserverpb::watch_client::WatchClient;
@@ -21,7 +23,7 @@ use polyraft_tests::harness::memory_node::{
 };
 use tokio::time::{sleep, timeout};
 use tonic::Streaming;
-use tonic::codegen::tokio_stream;
+use tonic::codegen::{Service, http, tokio_stream};
 use tonic::metadata::MetadataValue;
 use tonic::service::Routes;
 
@@ -173,4 +175,36 @@ fn etcds_clients_are_served_by_a_detour() {
             cluster.stop().await;
         });
     }
+}
+
+/// Method: the logs of both followers hang. They still answer heartbeats, so reads go on.
+#[test]
+fn a_keyspace_that_takes_no_writes_is_not_healthy() {
+    simulate(async {
+        let cluster = start(KEYSPACE).await;
+        let port = port_of(cluster.node(1));
+        let is_ok = async |path: &str| {
+            let request = http::Request::get(path).body(String::new()).expect("it is a path");
+            port.clone().call(request).await.expect("it answers").status().is_success()
+        };
+        let hang =
+            |is_on| (2..=3).for_each(|it| cluster.node(it).gate.shut(ActorKind::LogWriter, is_on));
+        assert!(is_ok("/health").await);
+        hang(true);
+        sleep(5 * SECOND).await;
+        let (mut client, mut refusals) = (KvClient::new(port.clone()), BTreeSet::new());
+        let get = RangeRequest { key: "k".into(), ..Default::default() };
+        client.range(get).await.expect("the leader has its quorum for reads");
+        assert!(!is_ok("/health").await && is_ok("/health?serializable=true").await);
+        for _ in 0..40 {
+            let put = client.put(PutRequest { key: "k".into(), ..Default::default() });
+            let refusal = timeout(SECOND, put).await.ok().and_then(Result::err);
+            refusals.extend(refusal.map(|status| status.message().to_owned()));
+        }
+        assert_eq!(refusals, [UNHEALTHY.to_owned()].into(), "a lone writer is no overload");
+        hang(false);
+        sleep(5 * SECOND).await;
+        assert!(is_ok("/health").await);
+        cluster.stop().await;
+    });
 }

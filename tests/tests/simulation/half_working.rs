@@ -11,6 +11,7 @@ use polyraft_actors::runtime::mailbox::{ActorKind, MAILBOXES};
 use polyraft_core::cluster::cluster_version::NEWEST;
 use polyraft_core::mutation::Mutation;
 use polyraft_core::ports::Lane;
+use polyraft_service::cluster::cluster_view::ClusterView;
 use polyraft_tests::harness::actor_kill::kill_of;
 use polyraft_tests::harness::memory_node::{
     MemoryCluster, MemoryNode, MemoryOptions, Threads, simulate, wait_until,
@@ -180,6 +181,11 @@ fn hung_log_writers_on_both_followers_are_an_outage_within_five_seconds() {
         let outage = cluster.node(4).api.fitness().outage(group);
         assert!(matches!(outage, Some(Outage::TooFewInSync { voters: 1, .. })), "{outage:?}");
         assert!(cluster.node(2).api.unready().contains(&"the log writer hangs".to_owned()));
+        // The leader of an idle group still counts them as in sync.
+        sleep(SETTLED).await;
+        let health = ClusterView::of(&cluster.node(4).api).await.health.expect("it is current");
+        let seen = &health.keyspaces[&group.get()];
+        assert!(seen.live == [1].into() && (seen.outage.is_some() || !seen.needs_witness));
         hang(false);
         cluster.stop().await;
     });
@@ -220,6 +226,8 @@ fn disks_that_stall_on_all_nodes_are_an_outage_only_if_they_hold_the_log() {
             sleep(SETTLED).await;
             assert_eq!(handle(&cluster, 4).propose(command(2)).await.is_ok(), takes_writes);
             assert_eq!(cluster.node(4).api.fitness().outage(group).is_none(), takes_writes);
+            let health = ClusterView::of(&cluster.node(4).api).await.health.expect("it is current");
+            assert_eq!(health.node_troubles(), "a disk is stalled or full on nodes 1,2,3,4\n");
             cluster.nodes.iter().for_each(|node| node.gate.shut(actor, false));
             cluster.stop().await;
         });

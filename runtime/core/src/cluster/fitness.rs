@@ -467,6 +467,13 @@ impl Conditions {
                 && !is_only_there(|it, kind| it.has(kind, Obstacle::NoListener))
     }
 
+    /// The nodes in reach that say that a disk of theirs is stalled or full, this one included.
+    pub fn stalled_nodes(&self) -> BTreeSet<NodeId> {
+        let is_stalled =
+            |node: &NodeId| self.of(*node).is_some_and(|it| it.disk == DiskCondition::Stalled);
+        self.peers.keys().copied().chain([self.node]).filter(is_stalled).collect()
+    }
+
     /// Whether this node's disk is stalled, and that of one of `nodes` has been sound for a while.
     pub fn is_stalled_beside(&self, mut nodes: impl Iterator<Item = NodeId>) -> bool {
         self.own.disk == DiskCondition::Stalled

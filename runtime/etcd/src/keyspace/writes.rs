@@ -3,6 +3,7 @@
 use std::pin::pin;
 
 use bytes::Bytes;
+use polyraft::ProposeError;
 use prost::Message;
 use tonic::{Code, Status};
 
@@ -192,7 +193,13 @@ impl KeyspaceHandle {
         let _proposed = self.admit(added).await?;
         let proposal = pin!(async { self.group.propose(command).await });
         let applied = self.unless_cut_off(proposal, statuses::outcome_unknown).await?;
-        let applied = applied.map_err(|error| statuses::of_propose(&error))?;
+        let applied = applied.map_err(|error| match error {
+            // The queue is full because nothing commits.
+            ProposeError::Overloaded { .. } if self.write_outage().is_some() => {
+                statuses::unhealthy()
+            }
+            _ => statuses::of_propose(&error),
+        })?;
         Ok((applied.response.body().clone(), applied.term.get()))
     }
 }

@@ -35,6 +35,10 @@ pub(crate) fn outcome_unknown() -> Status {
     Status::unavailable(OUTCOME_UNKNOWN)
 }
 
+pub(crate) fn unhealthy() -> Status {
+    Status::unavailable(UNHEALTHY)
+}
+
 pub(crate) fn stopped() -> Status {
     Status::unavailable(STOPPED)
 }

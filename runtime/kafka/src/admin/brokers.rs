@@ -2,6 +2,10 @@
 //!
 //! Not here: which nodes are brokers (`cluster`).
 
+use std::collections::BTreeSet;
+
+use polyraft::NodeId;
+
 use crate::cluster::{Broker, Cluster};
 use crate::protocol::ErrorCode;
 use crate::protocol::describe_cluster::{
@@ -81,9 +85,12 @@ pub async fn learn_addresses(cluster: &Cluster) {
 
 /// The broker to which clients send admin requests. Any would do, but all nodes should name the same, and one that they hear.
 pub fn controller(cluster: &Cluster, brokers: &[Broker]) -> i32 {
-    let unheard = cluster.node.fitness().unheard_peers();
+    lowest_heard(brokers.iter().map(|broker| broker.id), &cluster.node.fitness().unheard_peers())
+}
+
+fn lowest_heard(brokers: impl Iterator<Item = i32>, unheard: &BTreeSet<NodeId>) -> i32 {
     let is_unheard = |id: i32| unheard.iter().any(|node| i32::try_from(node.get()) == Ok(id));
-    brokers.iter().map(|broker| broker.id).min_by_key(|id| (is_unheard(*id), *id)).unwrap_or(-1)
+    brokers.min_by_key(|id| (is_unheard(*id), *id)).unwrap_or(-1)
 }
 
 /// What the caller may do with the cluster.
@@ -100,4 +107,17 @@ pub fn topic_operations(caller: &Caller, name: &str) -> i32 {
         | with(Right::Read, READ)
         | with(Right::Write, WRITE)
         | with(Right::Admin, CREATE | DELETE | ALTER | ALTER_CONFIGS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_controller_is_a_broker_that_is_heard_if_there_is_one() {
+        for (unheard, controller) in [(&[][..], 1), (&[1], 2), (&[1, 2, 3], 1)] {
+            let unheard = unheard.iter().copied().map(NodeId::new).collect();
+            assert_eq!(lowest_heard(1..=3, &unheard), controller);
+        }
+    }
 }

@@ -52,6 +52,11 @@ impl Fitness<'_> {
         self.parts.unheard_peers()
     }
 
+    /// The nodes in reach, this one included, whose heartbeats report [`Impairment::DiskStalled`].
+    pub fn stalled_nodes(self) -> BTreeSet<NodeId> {
+        self.parts.directory.fitness.conditions().stalled_nodes()
+    }
+
     /// Whether the group may go on out of this node's reach. Calls here wait in vain or take a detour, so a service should send its clients
     /// to another node, unless [`Self::leader_by_detour`] names a leader. That is so if calls to the leader are stuck on a slow link. It is also so if this node has reached no
     /// leader for 1.5 election timeouts, and lacks a majority of the voters or one that others reach.

@@ -79,15 +79,6 @@ impl Cluster {
         self.start_with(polyraft(&[]), node, configuration);
     }
 
-    /// Starts a node that injects faults for the bearer of [`TOKEN`].
-    pub fn start_with_chaos(&mut self, node: u64, listed: &[u64]) {
-        let file = self.layout.config_file(node);
-        std::fs::write(&file, self.layout.configuration(node, listed)).expect("there is room");
-        let mut command = polyraft(&["node", "--chaos", "--chaos-token-file"]);
-        command.arg(self.path("token")).arg("--config").arg(file);
-        self.running[node as usize - 1] = Some(Process::start(&mut command));
-    }
-
     fn start_with(&mut self, mut binary: Command, node: u64, configuration: String) {
         let file = self.layout.config_file(node);
         std::fs::write(&file, configuration).expect("there is room");

@@ -6,7 +6,6 @@ mod comparison;
 mod dev;
 mod fenced;
 mod growth;
-mod health;
 mod idle_clients;
 mod kafka_topics;
 mod kafka_users;

@@ -142,22 +142,6 @@ pub fn get(address: SocketAddr, path: &str) -> std::io::Result<String> {
     }
 }
 
-/// The admin interface's answer to the bearer of `token`, which must be a success.
-pub fn ask((address, token): (SocketAddr, &str), method: &str, path: &str, body: &str) -> String {
-    let mut admin = TcpStream::connect(address).expect("it listens");
-    write!(
-        admin,
-        "{method} {path} HTTP/1.0\r\nAuthorization: Bearer {token}\r\n\
-             Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
-        body.len()
-    )
-    .expect("it reads");
-    let mut answer = String::new();
-    admin.read_to_string(&mut answer).expect("it answers with text");
-    assert!(answer.starts_with("HTTP/1.0 200"), "{method} {path}: {answer}");
-    answer
-}
-
 pub fn free_address() -> SocketAddr {
     ports::free_address().expect("a free port")
 }

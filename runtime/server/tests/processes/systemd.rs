@@ -8,6 +8,7 @@
 //! and has no quorum.
 
 use std::fs::Permissions;
+use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixDatagram;
@@ -16,7 +17,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use crate::process::{DEADLINE, NodeFiles, Process, ask, get, polyraft, wait_for};
+use crate::process::{DEADLINE, NodeFiles, Process, get, polyraft, wait_for};
 
 /// A node that is fed to the watchdog twice within this is alive.
 const WATCHDOG: Duration = Duration::from_secs(2);
@@ -63,7 +64,18 @@ impl Service {
 
     /// The body of the admin interface's answer, which must be a success.
     fn ask(&self, method: &str, path: &str, body: &str) -> String {
-        ask((self.files.addresses.admin, TOKEN), method, path, body)
+        let mut admin = TcpStream::connect(self.files.addresses.admin).expect("it listens");
+        write!(
+            admin,
+            "{method} {path} HTTP/1.0\r\nAuthorization: Bearer {TOKEN}\r\n\
+             Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        )
+        .expect("it reads");
+        let mut answer = String::new();
+        admin.read_to_string(&mut answer).expect("it answers with text");
+        assert!(answer.starts_with("HTTP/1.0 200"), "{method} {path}: {answer}");
+        answer
     }
 }
 

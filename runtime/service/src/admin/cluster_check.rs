@@ -59,7 +59,7 @@ pub(crate) async fn check(
     };
     let seen = view.health.unwrap_or_default();
     match without.is_empty() {
-        true => with_lines(with_damage(answer, &damaged), &seen.link_troubles()),
+        true => with_lines(with_damage(answer, &damaged), &seen.node_troubles()),
         false if answer.0 == StatusCode::OK => answer,
         false => with_lines(answer, &seen.unheard_line()),
     }
@@ -161,7 +161,16 @@ fn verdict(view: &ClusterView, without: &BTreeSet<u64>, risks: String) -> Answer
             not_now(&format!("some groups take no writes\n{troubles}"))
         }
         (true, false, _) => not_now(&format!("some groups lack replicas\n{troubles}")),
-        (false, _, true) => (StatusCode::OK, format!("safe: {nodes} may be stopped now\n")),
+        (false, _, true) => {
+            // An operator may have to stop a node to end the outage.
+            let refusing = health.groups().filter(|(_, group)| group.outage.is_some()).count();
+            let note =
+                (refusing > 0).then(|| format!("groups that take no writes already: {refusing}\n"));
+            (
+                StatusCode::OK,
+                format!("safe: {nodes} may be stopped now\n{}", note.unwrap_or_default()),
+            )
+        }
         (false, _, false) => not_now(&format!("{nodes} must keep running\n{risks}")),
     }
 }
@@ -246,9 +255,17 @@ mod tests {
     }
 
     #[test]
+    fn a_node_may_be_stopped_during_an_outage_which_is_named() {
+        let mut view = ClusterView::of_three();
+        view.app().outage = Some("full disks".into());
+        let (status, text) = verdict(&view, &[3].into(), String::new());
+        assert!(status == StatusCode::OK && text.ends_with("no writes already: 1\n"), "{text}");
+    }
+
+    #[test]
     fn a_faulty_link_is_not_safe() {
         let told = |view: &mut ClusterView| {
-            with_lines((StatusCode::OK, "safe\n".into()), &view.health_mut().link_troubles()).1
+            with_lines((StatusCode::OK, "safe\n".into()), &view.health_mut().node_troubles()).1
         };
         let mut view = ClusterView::of_three();
         assert_eq!(told(&mut view), "safe\n");

@@ -20,6 +20,7 @@ use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::TryRecvError;
 
 use crate::admin::event_log::{EventKind, EventLog, Happening};
+use crate::cluster::wording::partition_title;
 
 /// Between two polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -79,11 +80,15 @@ impl EventWatch {
                 Ok((group, event)) => {
                     // The registry's own group is not reported.
                     let told = self.node.group_by_id(group).zip(tell_group_event(own, &event));
+                    let title = partition_title(&self.node.metadata(), group);
                     seen.extend(told.map(|(handle, (kind, text))| Happening {
                         kind,
                         group: Some(group.get()),
                         peer: None,
-                        text: format!("{}: {text}", handle.name()),
+                        text: format!(
+                            "{}: {text}",
+                            title.unwrap_or_else(|| handle.name().to_string())
+                        ),
                     }));
                 }
                 Err(TryRecvError::Lagged(missed)) => {

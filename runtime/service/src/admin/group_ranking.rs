@@ -11,8 +11,11 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use clap::ValueEnum;
+use polyraft::Node;
 use polyraft_api::report::GroupReport;
 use serde::{Deserialize, Serialize};
+
+use crate::cluster::{group_state, wording};
 
 /// Groups in an answer, unless it is asked for another number of them.
 pub const TOP_DEFAULT: usize = 20;
@@ -95,7 +98,7 @@ pub struct RankedGroup {
     pub entries_per_second: f64,
 }
 
-/// An answer that lists groups, with the names that operators know the partitions by.
+/// An answer that lists groups, with the names that operators know the partitions by, and with their outages.
 #[derive(Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Titled<T> {
@@ -105,9 +108,18 @@ pub struct Titled<T> {
     /// `TOPIC/INDEX` of each listed partition, by its group's id.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub titles: BTreeMap<u64, String>,
+    /// Why each listed group takes no writes although it has a leader, by its id.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub outages: BTreeMap<u64, String>,
 }
 
 impl<T> Titled<T> {
+    /// `body` lists the groups `ids`.
+    pub(crate) fn of(node: &Node, ids: Vec<u64>, body: T) -> Self {
+        let titles = wording::partition_titles(&node.metadata(), ids.iter().copied());
+        Self { body, titles, outages: group_state::refusals(node, ids.into_iter()) }
+    }
+
     /// The title of a listed group, or else its name.
     pub fn title(&self, group: &GroupReport) -> String {
         self.titles.get(&group.group).unwrap_or(&group.name).clone()

@@ -9,6 +9,7 @@ use polyraft::{
 use serde::Serialize;
 
 use crate::cluster::cluster_view::unknown_nodes;
+use crate::cluster::group_state::refusals;
 use crate::cluster::wording;
 
 /// Groups at risk that are named.
@@ -25,7 +26,7 @@ pub(crate) struct HealthSummary {
     nodes: Vec<NodeRow>,
     groups_without_quorum: usize,
     groups_lacking_replicas: usize,
-    /// A few of these groups: first those without a quorum, and of each kind the registry.
+    /// A few of these groups and of those that refuse writes: the worst first, and of each kind the registry.
     groups_at_risk: Vec<GroupRow>,
 }
 
@@ -45,6 +46,8 @@ struct GroupRow {
     group: String,
     name: String,
     has_quorum: bool,
+    /// Why it takes no writes although it has a leader.
+    outage: Option<String>,
     live: usize,
     asked: usize,
 }
@@ -53,11 +56,19 @@ impl HealthSummary {
     pub fn of(node: &Node, health: &ClusterHealth) -> Self {
         let unknown = unknown_nodes(node, health);
         let row = |(id, seen)| NodeRow::of(id, seen, unknown.contains_key(id));
-        let group_row = |group| GroupRow::of(health.registry.as_deref(), group);
+        let outages = refusals(node, health.groups.keys().map(|id| id.get()));
+        let outage = |id: &GroupId| outages.get(&id.get());
+        let group_row =
+            |(id, group)| GroupRow::of(health.registry.as_deref(), (id, group), outage(id));
         let groups = || health.groups.values();
-        let at_risk = health.groups.iter().filter(|(_, g)| !g.has_quorum || g.lacks_replicas());
+        let at_risk = health
+            .groups
+            .iter()
+            .filter(|(id, g)| !g.has_quorum || g.lacks_replicas() || outage(id).is_some());
         let mut at_risk: Vec<_> = at_risk.collect();
-        at_risk.sort_by_key(|(id, group)| (group.has_quorum, **id != REGISTRY_GROUP));
+        at_risk.sort_by_key(|(id, group)| {
+            (group.has_quorum, outage(id).is_none(), **id != REGISTRY_GROUP)
+        });
         Self {
             has_registry: health.registry.is_some(),
             is_confirmed: health.is_confirmed,
@@ -78,13 +89,18 @@ impl NodeRow {
 }
 
 impl GroupRow {
-    fn of(registry: Option<&Registry>, (id, group): (&GroupId, &GroupHealth)) -> Self {
+    fn of(
+        registry: Option<&Registry>,
+        (id, group): (&GroupId, &GroupHealth),
+        outage: Option<&String>,
+    ) -> Self {
         let name = if *id == REGISTRY_GROUP { "the registry" } else { &group.name };
         let title = registry.and_then(|it| wording::partition_title(it, *id));
         Self {
             group: id.get().to_string(),
             name: title.unwrap_or_else(|| name.to_owned()),
             has_quorum: group.has_quorum,
+            outage: outage.cloned(),
             live: group.live.len(),
             asked: group.asked.len(),
         }

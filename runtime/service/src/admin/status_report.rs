@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::cluster::wording;
+use crate::cluster::{group_state, wording};
 use polyraft::{GroupId, Impairment, Node, REGISTRY_GROUP};
 use polyraft_api::report::{NodeReport, readiness_of};
 use serde::{Deserialize, Serialize};
@@ -32,6 +32,9 @@ pub struct StatusReport {
     /// `TOPIC/INDEX` of each group in the report that is a partition, by its id.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub titles: BTreeMap<u64, String>,
+    /// Why each group in the report takes no writes although it has a leader, by its id.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub outages: BTreeMap<u64, String>,
 }
 
 impl StatusReport {
@@ -54,6 +57,7 @@ impl StatusReport {
         let scrub_age_seconds = node.scrub_age().map(|age| age.as_secs());
         let impairments = node.fitness().impairments().iter().map(Impairment::to_string).collect();
         Self {
+            outages: group_state::refusals(node, report.groups.iter().map(|it| it.group)),
             report,
             fenced: node.fenced(),
             unready,

@@ -16,7 +16,7 @@ use std::time::Instant;
 
 use metrics_exporter_prometheus::PrometheusHandle;
 use polyraft::chaos::FaultRecord;
-use polyraft::{CopyStatus, GroupStatus, Health, Node, REGISTRY_GROUP};
+use polyraft::{CopyStatus, GroupId, GroupStatus, Health, Node, REGISTRY_GROUP, Registry};
 use polyraft_api::report::{PeerReport, readiness_of};
 use serde::Serialize;
 
@@ -24,6 +24,7 @@ use crate::admin::event_log::{Event, EventLog};
 use crate::admin::event_watch::unix_ms;
 use crate::admin::latency::{LatencyWindow, PipelineLatency};
 use crate::cluster::cluster_report::state_of;
+use crate::cluster::group_state::refusal;
 use crate::cluster::wording;
 
 /// Groups in a list of those that stand out.
@@ -59,8 +60,9 @@ impl SummarySource {
         let uptime = self.started.elapsed();
         let mut status = node.status();
         status.groups.retain(|group| group.group != REGISTRY_GROUP);
-        let groups = GroupCounts::of(&status.groups, groups_expected);
-        let lagging = lagging(&status.groups);
+        let is_refusing = |group| refusal(node, group).is_some();
+        let groups = GroupCounts::of(&status.groups, groups_expected, is_refusing);
+        let lagging = lagging(&status.groups, &node.metadata());
         Summary {
             node: status.node.get(),
             cluster: status.cluster.clone(),
@@ -133,7 +135,7 @@ pub struct GroupCounts {
     pub expected: usize,
     /// By the role of the replica here.
     pub by_role: BTreeMap<&'static str, usize>,
-    /// By health on this node.
+    /// By health on this node. A healthy replica of a group that refuses writes counts under `no writes`.
     pub by_health: BTreeMap<&'static str, usize>,
     /// Whose leader is not known here.
     pub without_leader: usize,
@@ -146,7 +148,7 @@ pub struct GroupCounts {
 pub struct LaggingGroup {
     /// Its id.
     pub group: u64,
-    /// Its name.
+    /// Its name; `TOPIC/INDEX` for a partition.
     pub name: String,
     /// Entries that are committed and not applied here.
     pub entries: u64,
@@ -171,11 +173,15 @@ fn snapshot_report(node: &Node, copy: &CopyStatus) -> CopyReport {
 }
 
 impl GroupCounts {
-    fn of(groups: &[GroupStatus], expected: usize) -> Self {
+    fn of(groups: &[GroupStatus], expected: usize, is_refusing: impl Fn(GroupId) -> bool) -> Self {
         let mut counts = Self { total: groups.len(), expected, ..Self::default() };
         for group in groups {
             *counts.by_role.entry(group.role.as_str()).or_default() += 1;
-            *counts.by_health.entry(health(&group.health)).or_default() += 1;
+            let health = match &group.health {
+                Health::Healthy if is_refusing(group.group) => "no writes",
+                other => health(other),
+            };
+            *counts.by_health.entry(health).or_default() += 1;
             match group.leader {
                 Some(leader) => *counts.leaders.entry(leader.get()).or_default() += 1,
                 None => counts.without_leader += 1,
@@ -194,13 +200,14 @@ fn health(health: &Health) -> &'static str {
     }
 }
 
-fn lagging(groups: &[GroupStatus]) -> Vec<LaggingGroup> {
+fn lagging(groups: &[GroupStatus], registry: &Registry) -> Vec<LaggingGroup> {
     let behind = |group: &GroupStatus| group.commit.get().saturating_sub(group.applied.get());
     let mut lagging: Vec<_> = groups.iter().filter(|group| behind(group) > 0).collect();
     lagging.sort_by_key(|group| std::cmp::Reverse(behind(group)));
     let report = |group: &&GroupStatus| LaggingGroup {
         group: group.group.get(),
-        name: group.name.to_string(),
+        name: wording::partition_title(registry, group.group)
+            .unwrap_or_else(|| group.name.to_string()),
         entries: behind(group),
     };
     lagging.iter().take(GROUPS_LISTED_MAX).map(report).collect()
@@ -223,7 +230,7 @@ fn faults_in_force(records: Vec<FaultRecord>) -> Vec<FaultRecord> {
 mod tests {
     use std::sync::Arc;
 
-    use polyraft::{Configuration, GroupId, LogIndex, NodeId, ReplicaId, Role, Term};
+    use polyraft::{Configuration, LogIndex, NodeId, ReplicaId, Role, Term};
 
     use super::*;
 
@@ -255,17 +262,17 @@ mod tests {
         let mut groups: Vec<_> =
             (1..=1_000).map(|id| group(id, role(id), leader(id), id % 10)).collect();
         groups[0].health = Health::Faulted("a reason".into());
-        let counts = GroupCounts::of(&groups, 1_001);
+        let counts = GroupCounts::of(&groups, 1_001, |id| id.get() <= 3);
         let expected = GroupCounts {
             total: 1_000,
             expected: 1_001,
             by_role: BTreeMap::from([("follower", 750), ("leader", 250)]),
-            by_health: BTreeMap::from([("faulted", 1), ("healthy", 999)]),
+            by_health: BTreeMap::from([("faulted", 1), ("healthy", 997), ("no writes", 2)]),
             without_leader: 10,
             leaders: BTreeMap::from([(1, 330), (2, 330), (3, 330)]),
         };
         assert_eq!(counts, expected);
-        let lagging = lagging(&groups);
+        let lagging = lagging(&groups, &Registry::default());
         assert_eq!(lagging.len(), GROUPS_LISTED_MAX);
         assert!(lagging.iter().all(|group| group.entries == 9), "{lagging:?}");
         assert_eq!(lagging[0].name, "ks-9");

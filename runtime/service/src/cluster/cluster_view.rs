@@ -70,6 +70,9 @@ pub struct HealthView {
     /// The nodes that answer that node, although heartbeats between the two are lost or late. No election can count on them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unheard: BTreeSet<u64>,
+    /// The running nodes whose log's or state's disk is stalled or full.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub stalled: BTreeSet<u64>,
 }
 
 /// Whether and how one node runs.
@@ -222,10 +225,10 @@ fn is_unseen(
 }
 
 /// Whether the clients of a group with a quorum cannot write because of `outage`.
-fn is_shown(node: &Node, group: &GroupHealth, outage: &Outage) -> bool {
+fn is_shown(node: &Node, group: &GroupView, outage: &Outage) -> bool {
     // The survey may know a leader whose report has not come yet. Leaders of early releases say nothing to either.
     let has_no_leader = group.leader.is_none() && node.cluster_version() >= VERSION_WITH_REPORTS;
-    group.has_quorum && (!outage.lacks_leader() || has_no_leader)
+    (group.has_quorum || group.needs_witness) && (!outage.lacks_leader() || has_no_leader)
 }
 
 /// Whether the last error of a link shows that something runs at the other end.
@@ -273,7 +276,7 @@ impl HealthView {
                 health.registry.as_deref().and_then(|it| wording::partition_title(it, *id));
             let outage = node.fitness().outage(*id);
             view.is_unseen = !view.needs_witness && is_unseen(node, health, group, outage.as_ref());
-            let outage = outage.filter(|it| !view.is_unseen && is_shown(node, group, it));
+            let outage = outage.filter(|it| !view.is_unseen && is_shown(node, &view, it));
             view.outage = outage.map(|it| it.to_string());
             // A node of an older version does not say what it leads; a replica here may know.
             let followed = || node.group_by_id(*id)?.status().leader.filter(is_older);
@@ -297,6 +300,7 @@ impl HealthView {
         Self {
             faulty_links: links.into_iter().map(|(one, other)| (one.get(), other.get())).collect(),
             unheard: unheard.into_iter().map(NodeId::get).collect(),
+            stalled: node.fitness().stalled_nodes().into_iter().map(NodeId::get).collect(),
             is_outsider: is_outsider(health),
             nodes: nodes.collect(),
             registry: keyspaces.remove(&REGISTRY_GROUP.get()),
@@ -381,7 +385,7 @@ impl HealthView {
             let (what, needed) = match group.has_quorum {
                 true => ("lacks replicas", &group.asked),
                 false if group.needs_witness => {
-                    ("keeps its quorum through a replica that only votes", &group.voters)
+                    ("keeps its quorum through a replica that does not serve", &group.voters)
                 }
                 false => ("has no quorum", &group.voters),
             };
@@ -395,14 +399,18 @@ impl HealthView {
         troubled.into_iter().map(sentence).collect()
     }
 
-    /// Lines on the faults between running nodes; empty if there are none.
-    pub fn link_troubles(&self) -> String {
+    /// Lines on the faulty links and disks of running nodes; empty if there are none.
+    pub fn node_troubles(&self) -> String {
         let links = self.faulty_links.iter();
-        let links = wording::lines(links.map(|(a, b)| format!("between nodes {a} and {b}")));
-        match links.is_empty() {
-            true => self.unheard_line(),
-            false => format!("some links are broken or slow\n{links}{}", self.unheard_line()),
+        let mut text = wording::lines(links.map(|(a, b)| format!("between nodes {a} and {b}")));
+        if !text.is_empty() {
+            text.insert_str(0, "some links are broken or slow\n");
         }
+        text += &self.unheard_line();
+        if !self.stalled.is_empty() {
+            text += &format!("a disk is stalled or full on {}\n", wording::nodes(&self.stalled));
+        }
+        text
     }
 
     /// Empty if every node that answers is heard.

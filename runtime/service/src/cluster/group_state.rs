@@ -2,7 +2,7 @@
 //!
 //! Promise: it is made from the node's memory, and asks nobody.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use polyraft::{
     Assignment, GroupId, Node, NodeId, NodeLabels, Outage, Registry, Spread, SyncState,
@@ -11,6 +11,16 @@ use serde::{Deserialize, Serialize};
 
 /// Most rows of a list in one answer.
 pub(crate) const ROWS_MAX: usize = 10_000;
+
+/// Why a group takes no writes although it has a leader.
+pub(crate) fn refusal(node: &Node, group: GroupId) -> Option<Outage> {
+    node.fitness().outage(group).filter(|outage| !outage.lacks_leader())
+}
+
+/// The [`refusal`] of each of these groups that has one, in words.
+pub(crate) fn refusals(node: &Node, groups: impl Iterator<Item = u64>) -> BTreeMap<u64, String> {
+    groups.filter_map(|id| Some((id, refusal(node, GroupId::new(id))?.to_string()))).collect()
+}
 
 /// The desired nodes of a group.
 #[derive(Debug, Serialize, Deserialize)]

@@ -39,6 +39,19 @@ pub fn partition_titles(
     groups.filter_map(|id| Some((id, partition_title(registry, GroupId::new(id))?))).collect()
 }
 
+/// A replica's `health`, or its group's `refusal` of writes if the replica itself is healthy.
+pub fn health(health: &str, refusal: Option<&String>) -> String {
+    match refusal {
+        Some(why) if health == "healthy" => format!("no writes: {why}"),
+        _ => health.to_owned(),
+    }
+}
+
+/// The heading of a column with the names of groups, of which those with `titles` are partitions.
+pub fn names_heading(titles: &BTreeMap<u64, String>) -> &'static str {
+    if titles.is_empty() { "keyspace" } else { "name" }
+}
+
 /// `1,2,3`, as `--nodes` takes it.
 pub fn ids<'a>(nodes: impl IntoIterator<Item = &'a u64>) -> String {
     nodes.into_iter().map(u64::to_string).collect::<Vec<_>>().join(",")

@@ -3,6 +3,7 @@
 use clap::Args;
 use polyraft_service::admin::group_costs::{BY_COST, CostlyGroups};
 use polyraft_service::admin::group_ranking::{RankedGroups, TOP_DEFAULT, TOP_MAX, Titled};
+use polyraft_service::cluster::wording;
 
 use crate::commands::client::admin_args::{AdminArgs, Table};
 use crate::commands::error::CommandError;
@@ -31,7 +32,8 @@ pub(crate) async fn run(args: GroupsArgs) -> Result<(), CommandError> {
 
 fn table_of_costs(answer: &Titled<CostlyGroups>) -> String {
     let costly = &answer.body;
-    let mut table = Table::new(["keyspace", "role", ">busy", ">entries/s", ">lag"]);
+    let mut table =
+        Table::new([wording::names_heading(&answer.titles), "role", ">busy", ">entries/s", ">lag"]);
     for costly in &costly.groups {
         let ranked = &costly.ranked;
         table.push([
@@ -49,7 +51,7 @@ fn table_of_costs(answer: &Titled<CostlyGroups>) -> String {
 fn table(answer: &Titled<RankedGroups>) -> String {
     let ranked = &answer.body;
     let mut table = Table::new([
-        "keyspace",
+        wording::names_heading(&answer.titles),
         "role",
         ">term",
         ">leader",
@@ -68,7 +70,7 @@ fn table(answer: &Titled<RankedGroups>) -> String {
             format!("{:.1}", ranked.entries_per_second),
             ranked.lag_entries.to_string(),
             group.commit.to_string(),
-            group.health.clone(),
+            wording::health(&group.health, answer.outages.get(&group.group)),
         ]);
     }
     let (shown, total) = (ranked.groups.len(), ranked.groups_total);
@@ -113,8 +115,11 @@ orders    leader     3       1       12.3    2     120  healthy
             serde_json::from_slice(&serde_json::to_vec(&ranked).unwrap()).unwrap();
         assert_eq!(table(&answer), expected);
         answer.titles.insert(7, "events/3".into());
+        answer.outages.insert(7, "its disks are full".into());
         let answer = serde_json::from_slice(&serde_json::to_vec(&answer).unwrap()).unwrap();
-        assert!(table(&answer).contains("\nevents/3  leader"));
+        let text = table(&answer);
+        assert!(text.contains("\nname      role") && text.contains("\nevents/3  leader"), "{text}");
+        assert!(text.ends_with("  no writes: its disks are full\n"), "{text}");
     }
 
     #[test]

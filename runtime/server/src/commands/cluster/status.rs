@@ -68,8 +68,9 @@ fn table(status: &StatusReport) -> String {
     if !unready.is_empty() {
         let _ = write!(text, "\nnot ready:\n{}", wording::lines(unready));
     }
+    let names = wording::names_heading(&status.titles);
     let mut groups =
-        Table::new(["keyspace", "role", ">term", ">leader", ">commit", ">applied", "health"]);
+        Table::new([names, "role", ">term", ">leader", ">commit", ">applied", "health"]);
     for group in &report.groups {
         groups.push([
             status.titles.get(&group.group).unwrap_or(&group.name).clone(),
@@ -78,7 +79,7 @@ fn table(status: &StatusReport) -> String {
             group.leader.map_or_else(|| "none".to_owned(), |leader| leader.to_string()),
             group.commit.to_string(),
             group.applied.to_string(),
-            group.health.clone(),
+            wording::health(&group.health, status.outages.get(&group.group)),
         ]);
     }
     text + "\n" + &groups.text()
@@ -158,7 +159,9 @@ default   follower     3    none       9        8  healthy
         (status.fenced, status.unready) = (fenced, unready);
         status.damage = vec!["a: a block".into()];
         status.scrub_age_seconds = Some(130);
+        status.outages.insert(1, "its disks are full".into());
         let told = super::table(&status);
+        assert!(told.ends_with("  no writes: its disks are full\n"), "{told}");
         assert!(told.contains("scrub ended 2 min ago\n\ndamaged:\n  a: a block\n"), "{told}");
         assert!(
             told.contains("\n  fenced, and serves nothing any more: an older copy\n"),

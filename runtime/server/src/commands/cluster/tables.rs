@@ -35,9 +35,14 @@ pub(crate) fn nodes(view: &ClusterView) -> String {
         table.push([node, address, state.into(), replicas, leaving, leads, up.into(), version]);
     }
     let mut notes = view.health.as_ref().map(notes).unwrap_or_default();
-    let changing = view.report.keyspaces.iter().filter(|keyspace| !keyspace.is_settled).count();
-    if changing > 0 {
-        notes += &format!("{changing} keyspaces are changing: see `polyraft keyspace list`\n");
+    let changing = view.report.keyspaces.iter().filter(|group| !group.is_settled);
+    let (keyspaces, others): (Vec<_>, Vec<_>) =
+        changing.partition(|it| view.kinds.is_keyspace(&it.name));
+    if let count @ 1.. = keyspaces.len() {
+        notes += &format!("{count} keyspaces are changing: see `polyraft keyspace list`\n");
+    }
+    if let count @ 1.. = others.len() {
+        notes += &format!("{count} groups are changing: see `polyraft topic list`\n");
     }
     with_notes(table.text(), &notes)
 }
@@ -74,6 +79,7 @@ pub(crate) fn keyspaces(view: &ClusterView) -> String {
 
 fn state_of(keyspace: &KeyspaceReport, group: Option<&GroupView>) -> &'static str {
     match group {
+        Some(group) if group.outage.is_some() => "no-writes",
         Some(group) if group.needs_witness => "degraded",
         Some(group) if !group.has_quorum => "no-quorum",
         _ if !keyspace.is_settled => "changing",
@@ -109,7 +115,7 @@ fn notes(health: &HealthView) -> String {
     if health.is_outsider {
         notes += JOIN_HINT;
     }
-    notes += &health.link_troubles();
+    notes += &health.node_troubles();
     let troubles = health.troubles();
     if !troubles.is_empty() && !is_cut_off {
         let count = troubles.len();
@@ -189,6 +195,8 @@ cluster version 2
         assert_eq!(nodes(&view), expected);
         let listed = keyspaces(&view);
         assert!(listed.contains("degraded") && listed.contains("the registry lacks"), "{listed}");
+        view.app().outage = Some("its disks are full".into());
+        assert!(keyspaces(&view).contains("no-writes"));
     }
 
     #[test]

@@ -21,7 +21,7 @@ pub(crate) fn obstacle(view: &ClusterView, node: u64) -> Option<String> {
     let mut why = Vec::new();
     if !sole.is_empty() {
         why.push(format!(
-            "node {node} leads keyspaces that have no other replica:\n{}\
+            "node {node} leads groups that have no other replica:\n{}\
              move them with `polyraft keyspace move` or `polyraft topic alter`, or stop the node without a drain: they are unavailable then",
             names(&sole)
         ));
@@ -29,7 +29,7 @@ pub(crate) fn obstacle(view: &ClusterView, node: u64) -> Option<String> {
     if !shared.is_empty() {
         let is_needed = |id: &&u64| shared.iter().any(|g| others(g, node).any(|o| o == **id));
         why.push(format!(
-            "node {node} leads keyspaces whose other nodes are all draining:\n{}\
+            "node {node} leads groups whose other nodes are all draining:\n{}\
              first end the drain of {} with `polyraft cluster drain ID --end`",
             names(&shared),
             wording::nodes(health.nodes.keys().filter(is_needed))
@@ -59,7 +59,7 @@ pub(crate) fn progress(view: &ClusterView, node: u64) -> Progress {
     if let Some(why) = obstacle(view, node) {
         return Failed(why);
     }
-    let text = format!("node {node}: leads {}", wording::keyspace_count(leads));
+    let text = format!("node {node}: leads {leads} group{}", if leads == 1 { "" } else { "s" });
     let has_heir = |group: &GroupView| group.live.iter().any(|live| *live != node);
     let alone = led.into_iter().filter(|group| !has_heir(group));
     let (moving, stuck): (Vec<_>, Vec<_>) = alone.partition(|g| g.voters.iter().eq([&node]));

@@ -35,13 +35,14 @@ pub(super) fn node_removed(view: &ClusterView, node: u64, is_dead: bool) -> Prog
     if let Some(why) = blockers(health, voting.iter().copied()) {
         return Blocked(format!("{left}; {why}"));
     }
-    if is_dead || health.is_up(node) && !voting.is_empty() {
+    let is_stalled = health.stalled.contains(&node) && voting.is_empty();
+    if is_dead || health.is_up(node) && !is_stalled {
         return Working(left);
     }
     if health.is_up(node) {
-        return Working(format!(
-            "{left}; it votes no more, and deletes them. If its disk hangs, stop it and use \
-             `polyraft cluster remove {node} --dead`"
+        return Blocked(format!(
+            "{left}; it votes no more, but cannot delete them while its disk is stalled or full. To give it up, stop it \
+             and use `polyraft cluster remove {node} --dead`"
         ));
     }
     let text = format!(

@@ -26,7 +26,9 @@ fn a_removal_says_what_to_do_about_a_node_that_runs_and_deletes_nothing() {
     view.app().voters.remove(&3);
     view.app().asked.remove(&3);
     view.health_mut().registry = None;
-    assert_is(node_removed(&view, 3, false), Working, "If its disk hangs");
+    assert_eq!(node_removed(&view, 3, false), Working("node 3: 2 replicas left".into()));
+    view.health_mut().stalled.insert(3);
+    assert_is(node_removed(&view, 3, false), Blocked, "remove 3 --dead");
 }
 
 #[test]
@@ -159,10 +161,10 @@ fn a_drain_is_not_done_while_the_node_has_the_only_replica() {
     assert_is(node_drained(&view, 3), Done, "leads nothing");
     view.app().leader = None;
     view.app().live.remove(&3);
-    assert_is(node_drained(&view, 3), Blocked, "leads 1 keyspace");
+    assert_is(node_drained(&view, 3), Blocked, "leads 1 group");
     view.app().leader = Some(1);
     view.report.nodes[2].leads = 1;
-    assert_is(node_drained(&view, 3), Blocked, "leads 1 keyspace");
+    assert_is(node_drained(&view, 3), Blocked, "leads 1 group");
     place(&mut view, &[3], &[3]);
     assert_is(node_drained(&view, 3), Failed, "keyspace \"app\"");
     place(&mut view, &[2], &[3]);

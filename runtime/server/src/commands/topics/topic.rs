@@ -201,7 +201,7 @@ async fn alter(AlterArgs { config, unset, epoch, target }: AlterArgs) -> Result<
         && let Counts { refusing_writes: refusing @ 1.., groups, .. } = view.topic.counts
     {
         tell(&format!(
-            "warning: {refusing} of {groups} partitions refuse writes until {minimum} of their voters are in sync\n"
+            "warning: {refusing} of {groups} partitions refuse writes. Each needs {minimum} voters in sync now; `polyraft topic describe` says what it lacks\n"
         ));
     }
     if stays { Ok(()) } else { target.until(placement::placed).await }
