@@ -26,9 +26,9 @@ OF_ETCD = {
     "cold-puts": "--in-flight 256 --keys 1000",
     "gets": "--in-flight 256 --reads 100",
 }
-# Rounds and seconds. A lone caller's speed differs most from one process to the next.
-RUNS = {"rows": (9, 4), "one-caller": (31, 1)}
-# A run must span several flushes.
+# Rounds and seconds. Many short runs even out a machine whose speed changes.
+RUNS = {"rows": (9, 4), "one-caller": (31, 1), "gets": (31, 1)}
+# A run of puts must span several flushes.
 ETCD_RUNS = (5, 10)
 
 

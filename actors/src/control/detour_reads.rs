@@ -26,13 +26,18 @@ const READ_TIMEOUTS: u32 = 2;
 const READS_MAX: usize = 64;
 /// How often they do in an election timeout, at most.
 const STARTS_PER_TIMEOUT: u32 = 10;
+/// How often a node without detours checks for them in an election timeout.
+const CHECKS_PER_TIMEOUT: u32 = 2;
 
 /// Never ends.
 pub(crate) async fn run(parts: Arc<NodeParts>) {
-    let fitness = &parts.directory.fitness;
+    let (fitness, mut has_read) = (&parts.directory.fitness, false);
     loop {
-        sleep(parts.election_timeout()).await;
+        // The first read must end before services give up their streams, which they do after an election timeout.
+        let pause = parts.election_timeout();
+        sleep(if has_read { pause } else { pause / CHECKS_PER_TIMEOUT }).await;
         let routers = with_detours(&parts);
+        has_read = !routers.is_empty();
         fitness
             .detour_reads()
             .retain(|group, _| routers.binary_search_by_key(group, GroupRouter::id).is_ok());
@@ -50,9 +55,11 @@ pub(crate) async fn run(parts: Arc<NodeParts>) {
 /// By ascending ids. A partition whose leader reports needs no read.
 fn with_detours(parts: &NodeParts) -> Vec<GroupRouter> {
     let directory = &parts.directory;
-    if directory.fitness.conditions().faulty_links().next().is_none() {
+    let conditions = directory.fitness.conditions();
+    if conditions.faulty_links().next().is_none() && conditions.avoided_peers().is_empty() {
         return Vec::new();
     }
+    drop(conditions);
     let mut groups = directory.elsewhere.ids();
     groups.retain(|group| *group != REGISTRY_GROUP);
     groups.extend(directory.groups().into_iter().map(|(group, _)| group));

@@ -485,15 +485,17 @@ async fn local_node(parts: &NodeParts, registry: &Registry) -> LocalNode {
 }
 
 /// A leader remembers for an election timeout who answered. A member whose disk was lost since then answers no more, and
-/// a group that shrank onto it would be blocked for good: it counts only while its node is connected.
+/// a group that shrank onto it would be blocked for good: it counts only while its node is connected, and its log is not stalled.
 fn note_absent(
     parts: &NodeParts,
     configuration: &Configuration,
     led: &mut BTreeMap<ReplicaId, Progress>,
 ) {
     for (replica, progress) in led {
-        let is_here =
-            |node| node == parts.node || parts.transport.contact(node) == Contact::Connected;
+        let is_here = |node| {
+            (node == parts.node || parts.transport.contact(node) == Contact::Connected)
+                && !parts.directory.fitness.conditions().is_log_stalled(node)
+        };
         progress.is_active &= configuration.node_of(*replica).is_some_and(is_here);
     }
 }

@@ -122,6 +122,11 @@ impl Chaos {
         self.inner.ports.disks.log_delay()
     }
 
+    /// Blocks while a fault has stalled or filled the log's disk.
+    pub(crate) fn wait_for_log(&self) {
+        self.inner.ports.disks.wait_for_log();
+    }
+
     /// Ends every fault, and takes no more: one that lasts would keep the node from stopping.
     pub(crate) fn close(&self) {
         let records = self.records();

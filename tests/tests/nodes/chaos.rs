@@ -505,3 +505,21 @@ async fn a_node_that_cannot_persist_is_unready_and_counts_for_no_quorum() {
     }
     cluster.stop_all().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_idle_node_notices_an_injected_stall_of_its_log() {
+    let mut cluster = Cluster::start(Shape::new(1, 1).with_chaos()).await;
+    let node = cluster.node(1);
+    // The last commits of its start must not meet the stall.
+    let is_idle = async || {
+        let commits = node.parts().log_progress.commits();
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        (node.parts().log_progress.commits() == commits).then_some(())
+    };
+    wait_for(DEADLINE, "an idle log", is_idle).await;
+    let stall = Injected::new(&cluster, 1, r#"{"kind":"disk","store":"log","stall":true}"#);
+    wait_until(DEADLINE, "the stall to count", || !node.fitness().stalled_nodes().is_empty()).await;
+    stall.end();
+    wait_until(DEADLINE, "its end", || node.fitness().stalled_nodes().is_empty()).await;
+    cluster.stop_all().await;
+}

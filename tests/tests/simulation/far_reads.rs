@@ -11,6 +11,7 @@ use polyraft::testing::harness::ledger::command;
 use polyraft::{Bytes, GroupHandle, NodeId, ReadError};
 use polyraft_actors::runtime::mailbox::ActorKind;
 use polyraft_api::etcd_words::UNHEALTHY;
+use polyraft_core::ports::Lane;
 use polyraft_etcd::{Keyspaces, Lessor, client_routes};
 use polyraft_server::proto::etcdserverpb::kv_client::KvClient;
 use polyraft_server::proto::etcdserverpb::watch_client::WatchClient;
@@ -207,4 +208,31 @@ fn a_keyspace_that_takes_no_writes_is_not_healthy() {
         assert!(is_ok("/health").await);
         cluster.stop().await;
     });
+}
+
+/// Method: the calls between the leader and a follower get stuck, at different moments between the follower's checks.
+#[test]
+fn a_watch_outlasts_the_start_of_a_detour() {
+    for tenths in [0, 3, 6, 9] {
+        simulate(async {
+            let cluster = start(KEYSPACE).await;
+            cluster.node(1).api.drain(NodeId::new(3)).await.expect("all nodes run");
+            let port = port_of(cluster.node(2));
+            let mut stream = watch(&port).await;
+            sleep(tenths * SECOND / 10).await;
+            cluster.node(2).transport.clog(NodeId::new(1), Lane::Request, true);
+            let (mut client, get) = (
+                KvClient::new(port.clone()),
+                RangeRequest { key: "k".into(), ..Default::default() },
+            );
+            for _ in 0..20 {
+                let put = client.put(PutRequest { key: "other".into(), ..Default::default() });
+                let _ = timeout(SECOND / 2, put).await;
+                sleep(SECOND / 10).await;
+            }
+            client.range(get).await.expect("a follower answers");
+            put_and_see(&port, &mut stream).await;
+            cluster.stop().await;
+        });
+    }
 }

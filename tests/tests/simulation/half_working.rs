@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use polyraft::testing::harness::ledger::command;
-use polyraft::{Bytes, GroupHandle, GroupId, Impairment, NodeId, Outage};
+use polyraft::{Bytes, Change, GroupHandle, GroupId, Impairment, NodeId, Outage, Placement};
 use polyraft_actors::disk::log_writer_progress::RECENT_WRITES;
 use polyraft_actors::runtime::guard::KillMode;
 use polyraft_actors::runtime::mailbox::{ActorKind, MAILBOXES};
@@ -185,8 +185,27 @@ fn hung_log_writers_on_both_followers_are_an_outage_within_five_seconds() {
         sleep(SETTLED).await;
         let health = ClusterView::of(&cluster.node(4).api).await.health.expect("it is current");
         let seen = &health.keyspaces[&group.get()];
-        assert!(seen.live == [1].into() && (seen.outage.is_some() || !seen.needs_witness));
+        assert!(seen.live == [1].into() && seen.needs_witness && seen.outage.is_some(), "{seen:?}");
         hang(false);
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_group_does_not_shrink_onto_a_voter_whose_log_hangs() {
+    simulate(async {
+        let (cluster, group) = start().await;
+        let (api, next) = (&cluster.node(1).api, [1, 2].map(NodeId::new));
+        cluster.node(2).gate.shut(ActorKind::LogWriter, true);
+        sleep(SETTLED).await;
+        let change = Change::MoveGroup { group, placement: Placement::Nodes(next.into()) };
+        api.change(change).await.expect_err("the check refuses it");
+        api.move_group(group, next).await.expect("it makes no check");
+        sleep(SETTLED).await;
+        handle(&cluster, 4).propose(command(2)).await.expect("node 3 still votes");
+        cluster.node(2).gate.shut(ActorKind::LogWriter, false);
+        let has_shrunk = || cluster.node(1).cell(group).status().configuration.voters.len() == 2;
+        wait_until("the move", DEADLINE, has_shrunk).await;
         cluster.stop().await;
     });
 }

@@ -467,6 +467,11 @@ impl Conditions {
                 && !is_only_there(|it, kind| it.has(kind, Obstacle::NoListener))
     }
 
+    /// Whether `node` says that it makes no entries durable. It may still answer Raft's heartbeats.
+    pub fn is_log_stalled(&self, node: NodeId) -> bool {
+        self.of(node).is_some_and(|it| it.disk == DiskCondition::Stalled && !it.still_commits)
+    }
+
     /// The nodes in reach that say that a disk of theirs is stalled or full, this one included.
     pub fn stalled_nodes(&self) -> BTreeSet<NodeId> {
         let is_stalled =
@@ -520,14 +525,11 @@ impl Conditions {
         if !nodes.is_empty() && counted().filter(|it| !nodes.contains(&it.node)).count() < needed {
             return Some(Outage::NoSpace { nodes });
         }
-        let is_log_stalled = |node| {
-            self.of(node).is_some_and(|it| it.disk == DiskCondition::Stalled && !it.still_commits)
-        };
-        if is_log_stalled(leader) {
+        if self.is_log_stalled(leader) {
             return Some(Outage::DiskStalled { leader });
         }
         // Its leader counts such a voter until it lags by `in_sync.lag_time_max`.
-        let counted = || counted().filter(|it| !is_log_stalled(it.node));
+        let counted = || counted().filter(|it| !self.is_log_stalled(it.node));
         let is_faulty = |one, other| self.is_broken(one, other) || self.is_slow(one, other);
         let reach = |node| counted().filter(|it| !is_faulty(node, it.node)).count();
         let voters = counted().count();

@@ -164,6 +164,8 @@ pub struct GroupHealth {
     pub damaged: BTreeSet<NodeId>,
     /// Whether most voters serve.
     pub has_quorum: bool,
+    /// The voters whose nodes say that they do not serve.
+    pub(super) unfit: BTreeSet<NodeId>,
     /// Of its topic; 0 if it is no partition.
     pub(super) min_in_sync: usize,
     /// Each set of replicas of which a majority is needed now, with whether each is live.
@@ -307,7 +309,10 @@ impl Survey {
         let is_changing = record.is_some_and(|record| !record.is_settled);
         let partition = self.registry.as_ref().and_then(|all| all.partition_of(group));
         let damaged = self.inventories.iter().filter(|(_, it)| it.damaged.contains(&group));
+        let is_unfit =
+            |m: &&Member| held.get(&m.node).is_some_and(|it| it.replica == m.replica && !it.serves);
         GroupHealth {
+            unfit: sets().flatten().filter(is_unfit).map(|member| member.node).collect(),
             damaged: damaged.map(|(node, _)| *node).collect(),
             min_in_sync: partition.map_or(0, |(topic, _)| topic.min_in_sync().into()),
             name: self.name(group, record),

@@ -266,14 +266,14 @@ impl GroupHealth {
             .then(|| (Loss::Writes, &(&self.voters - &self.live) - nodes))
     }
 
-    /// What the group would lose on the nodes `next`. Those that have never started get no vote.
+    /// What the group would lose on the nodes `next`. Those that have never started get no vote, and one whose voter does not serve counts as down.
     fn loss_on(
         &self,
         next: &BTreeSet<NodeId>,
         running: &BTreeSet<NodeId>,
         has_started: impl Fn(&NodeId) -> bool,
     ) -> Option<(Loss, BTreeSet<NodeId>)> {
-        let down: BTreeSet<NodeId> = next.difference(running).copied().collect();
+        let down = next - &(running - &self.unfit);
         let up = next.len() - down.len();
         if !self.has_quorum {
             return Some((Loss::Quorum, self.voters.difference(&self.live).copied().collect()));

@@ -234,6 +234,10 @@ impl Logs {
                 );
                 Err(refusal(ErrorCode::KAFKA_STORAGE_ERROR, rule))
             }
+            // Its answer would hold up those of the connection's other partitions.
+            Some(outage @ Outage::NotApplying { .. }) => {
+                Err(refusal(ErrorCode::KAFKA_STORAGE_ERROR, outage.to_string()))
+            }
             // The proposal finds any other outage, and knows more of it.
             _ => Ok(()),
         }

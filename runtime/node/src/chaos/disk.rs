@@ -124,6 +124,16 @@ impl DiskFaults {
         faults.iter().map(|active| active.fault.delay).sum()
     }
 
+    /// Blocks while the log is stalled or full. No fault counts that as a commit that it has hit.
+    pub(super) fn wait_for_log(&self) {
+        let blocks =
+            |it: &ActiveDisk| it.concerns(StoreKind::Log) && (it.fault.stall || it.fault.full);
+        for fault in self.in_force.those(blocks) {
+            let ended = fault.ended.lock().unwrap_or_else(PoisonError::into_inner);
+            drop(fault.changed.wait_while(ended, |ended| !*ended));
+        }
+    }
+
     fn before_commit(&self, store: StoreKind) -> Result<(), StorageError> {
         let failed = match store {
             StoreKind::Log => &self.log_failed,

@@ -82,8 +82,9 @@ impl Prober {
             self.has_failed = false;
             return;
         }
+        progress.probe_started(self.parts.clock.now());
+        self.chaos.iter().for_each(Chaos::wait_for_log);
         let began = self.parts.clock.now();
-        progress.probe_started(began);
         let outcome = self.probe();
         let is_new = outcome.is_err() && !std::mem::replace(&mut self.is_logged, true);
         match outcome {

@@ -99,6 +99,28 @@ fn the_last_node_without_damage_must_stay() {
     assert!(health.risks_without(&ids(&[2, 4])).is_empty());
 }
 
+#[test]
+fn a_group_does_not_shrink_onto_a_voter_that_runs_and_does_not_serve() {
+    let registry = registry(&[1, 2, 3]);
+    let mut survey = survey(&registry, &[1, 2, 3, 4, 5]);
+    let second = survey.inventories.get_mut(&NodeId::new(2)).unwrap();
+    second.replicas.get_mut(&FIRST_GROUP).unwrap().serves = false;
+    let health = ClusterHealth::from(survey);
+    let risks = |nodes| {
+        let placement = Placement::Nodes(ids(nodes));
+        lines(
+            &health
+                .risks_of(&registry, &Change::MoveGroup { group: FIRST_GROUP, placement })
+                .unwrap(),
+        )
+    };
+    assert_eq!(
+        risks(&[1, 2]),
+        ["\"a\" would have no quorum (node 2 is down or has not caught up)"]
+    );
+    assert!(risks(&[1, 3]).is_empty() && risks(&[1, 2, 4]).is_empty());
+}
+
 fn risks_of(on: &[u64], up: &[u64], change: &Change) -> Vec<String> {
     let registry = registry(on);
     let health = ClusterHealth::from(survey(&registry, up));

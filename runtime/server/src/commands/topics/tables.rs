@@ -5,6 +5,7 @@ use polyraft_service::cluster::balance_view::{BalanceView, PlanView};
 use polyraft_service::cluster::group_state::{AssignmentView, Conditions, Counts, GroupState};
 use polyraft_service::cluster::topic_view::{TopicList, TopicSummary, TopicView};
 use polyraft_service::cluster::wording;
+use polyraft_service::kinds::KEYSPACE;
 
 use crate::commands::client::admin_args::Table;
 use crate::commands::client::spread_args::flags;
@@ -40,8 +41,11 @@ pub(super) fn topics(list: &TopicList) -> String {
 pub(super) fn topic(view: &TopicView, has_lag: bool) -> String {
     let TopicSummary { name, kind, epoch, group_prefix, spread, min_in_sync, counts, .. } =
         &view.topic;
-    let mut text =
-        format!("topic: {name}\nkind: {kind}\nepoch: {epoch}\ngroups: {group_prefix}INDEX\n");
+    let mut text = format!("topic: {name}\nkind: {kind}\nepoch: {epoch}\n");
+    // etcd's clients need these names.
+    if kind == KEYSPACE {
+        text += &format!("groups: {group_prefix}INDEX\n");
+    }
     text += &format!("spread: {}\nmin-in-sync: {min_in_sync}\n", flags(spread));
     text.extend(
         view.settings.iter().map(|(key, value)| format!("setting: {key}={}\n", shown(value))),
