@@ -23,7 +23,10 @@ impl Handler<ChangeMembers> for Group {
     fn handle(&mut self, message: ChangeMembers, _: &mut Self::Context) {
         let ChangeMembers { seen, change } = message;
         if self.replica.status().configuration.index == seen {
-            let proposed = self.replica().propose_members(&change);
+            // The reconciler asks again.
+            let replica = self.replica();
+            let proposed =
+                replica.test_next_voters(&change).then(|| replica.propose_members(&change));
             tracing::debug!(group = %self.id, ?change, ?proposed, "change of members");
             self.dirty = true;
         }

@@ -210,6 +210,29 @@ fn a_group_does_not_shrink_onto_a_voter_whose_log_hangs() {
     });
 }
 
+/// Method: the move begins with the fault, so that nobody has noticed that.
+#[test]
+fn a_group_does_not_shrink_onto_a_voter_that_has_just_stopped_taking_entries() {
+    for is_link in [false, true] {
+        simulate(async {
+            let (cluster, group) = start().await;
+            let inject = |is_on| match is_link {
+                true => cluster.node(1).transport.clog(NodeId::new(2), Lane::Append, is_on),
+                false => cluster.node(2).gate.shut(ActorKind::LogWriter, is_on),
+            };
+            inject(true);
+            let next = [1, 2].map(NodeId::new);
+            cluster.node(1).api.move_group(group, next).await.expect("it makes no check");
+            sleep(SETTLED).await;
+            handle(&cluster, 4).propose(command(2)).await.expect("node 3 still votes");
+            inject(false);
+            let voters = || cluster.node(1).cell(group).status().configuration.voters.len();
+            wait_until("the move", DEADLINE, || voters() == 2).await;
+            cluster.stop().await;
+        });
+    }
+}
+
 /// Its successor would need its vote, and a vote needs the log.
 #[test]
 fn a_leader_whose_log_writer_hangs_stays_if_no_other_could_be_elected() {

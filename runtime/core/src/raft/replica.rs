@@ -118,6 +118,7 @@ pub struct Replica<W, R> {
     configured: ReadyNumber,
     promised: ReadyNumber,
     announced: LogIndex,
+    voter_test: Option<Box<members::VoterTest>>,
     saved_hard_state: HardState,
     unknown_peers: VecDeque<Member>,
     /// Since which tick the leader keeps no entries up to an index that is not known to be committed here.
@@ -192,6 +193,7 @@ impl<W, R> Replica<W, R> {
             configured: ReadyNumber::default(),
             promised: ReadyNumber::default(),
             announced: LogIndex::ZERO,
+            voter_test: None,
             saved_hard_state: restored.hard_state,
             unknown_peers: VecDeque::new(),
             gap: None,

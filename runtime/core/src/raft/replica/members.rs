@@ -3,14 +3,14 @@
 //! A change is proposed by the leader and takes effect on each replica when its entry is applied.
 //! Not here: which change is wanted ([`crate::cluster::reconciler`]).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use raft::StateRole;
 use raft::eraftpb::{Entry, EntryType};
 
 use super::Replica;
-use crate::cluster::conf_change::ConfChange;
+use crate::cluster::conf_change::{ConfChange, ConfChangeKind};
 use crate::cluster::reconciler::Progress;
 use crate::ids::{LogIndex, ReplicaId, Term};
 use crate::ports::GroupAppend;
@@ -20,7 +20,52 @@ use crate::raft::raft_bridge;
 use crate::status::GroupEvent;
 use crate::wire::message::{Body, Envelope, RaftKind, RaftMessage};
 
+/// Election timeouts for which a [`VoterTest`] counts. Far longer than between two passes of the reconciler.
+const TESTED_TIMEOUTS: u64 = 60;
+
+/// An empty entry that the next voters must store before a change.
+#[derive(Debug)]
+pub(super) struct VoterTest {
+    index: u64,
+    term: u64,
+    tick: u64,
+}
+
 impl<W, R> Replica<W, R> {
+    /// Whether the voters after `change` can commit. If their quorum needs each one that answers, this appends an empty entry, and
+    /// is false until they have stored it: a stalled log or a lost lane still answers heartbeats, and takes seconds to be noticed.
+    pub fn test_next_voters(&mut self, change: &ConfChange) -> bool {
+        let before = BTreeSet::from_iter(self.configuration.voters.iter().copied());
+        let mut next = before.clone();
+        for step in &change.steps {
+            match step.kind {
+                ConfChangeKind::AddVoter => next.insert(step.replica),
+                ConfChangeKind::AddLearner | ConfChangeKind::Remove => next.remove(&step.replica),
+            };
+        }
+        let progress = self.progress();
+        let active = next.iter().filter(|id| progress.get(id).is_some_and(|it| it.is_active));
+        let quorum = next.len() / 2 + 1;
+        if next == before || next.len() == 1 || active.count() > quorum {
+            return true;
+        }
+        let (raft, lasts) = (&self.raft.raft, TESTED_TIMEOUTS * self.config.election_ticks);
+        let is_current = |it: &VoterTest| it.term == raft.term && self.tick < it.tick + lasts;
+        if let Some(test) = self.voter_test.take().filter(|it| is_current(it)) {
+            let has_stored = |id: &&ReplicaId| {
+                raft.prs().get(id.get()).is_some_and(|it| it.matched >= test.index)
+            };
+            let has_passed = next.iter().filter(has_stored).count() >= quorum;
+            self.voter_test = (!has_passed).then_some(test);
+            return has_passed;
+        }
+        if self.refuse_proposal().is_none() && self.step_proposal(Entry::default()).is_ok() {
+            let (index, term) = (self.raft.raft.raft_log.last_index(), self.raft.raft.term);
+            self.voter_test = Some(Box::new(VoterTest { index, term, tick: self.tick }));
+        }
+        false
+    }
+
     /// Proposes a change of membership. It takes effect when its entry is applied; if another one
     /// turns out to be pending, raft-rs makes an empty entry of it, and nothing changes.
     ///
