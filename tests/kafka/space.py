@@ -95,9 +95,9 @@ def check(options: argparse.Namespace, scratch: Path) -> None:
 
         for node in cluster.nodes[:2]:
             disks[node.id].leave(LEFT_BYTES)
-        # A short leader refuses puts by its own measure, up to a second before its heartbeats say so.
-        wait_for("the verdict", lambda: "takes no writes" in verdict(cluster), 30)
         wait_for("refusals", lambda: all("database space exceeded" in put(each) for each in cluster.nodes), 30)
+        # A short leader refuses puts by its own measure, up to a second before its heartbeats say so.
+        wait_for("the verdict", lambda: "takes no writes" in verdict(cluster), 5)
         (disks[2].mount / "foreign").unlink()
         wait_for("puts through all nodes", lambda: not any(map(put, cluster.nodes)), 30)
         say("beside two, they are refused through every node until one has space again")
