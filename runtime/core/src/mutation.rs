@@ -139,6 +139,8 @@ pub enum Mutation {
     SlowDisksIgnored,
     /// An actor that takes no messages counts as sound while its thread runs.
     HungActorsIgnored,
+    /// A group shrinks onto any voters that answer heartbeats.
+    NextVotersUntested,
 }
 
 thread_local! {

@@ -191,8 +191,10 @@ fn hung_log_writers_on_both_followers_are_an_outage_within_five_seconds() {
     });
 }
 
+/// Method: without the test of the next voters, which would hold the move too.
 #[test]
 fn a_group_does_not_shrink_onto_a_voter_whose_log_hangs() {
+    Mutation::set(Some(Mutation::NextVotersUntested));
     simulate(async {
         let (cluster, group) = start().await;
         let (api, next) = (&cluster.node(1).api, [1, 2].map(NodeId::new));
@@ -213,7 +215,8 @@ fn a_group_does_not_shrink_onto_a_voter_whose_log_hangs() {
 /// Method: the move begins with the fault, so that nobody has noticed that.
 #[test]
 fn a_group_does_not_shrink_onto_a_voter_that_has_just_stopped_taking_entries() {
-    for is_link in [false, true] {
+    for (is_link, is_untested) in [(false, false), (true, false), (false, true), (true, true)] {
+        Mutation::set(is_untested.then_some(Mutation::NextVotersUntested));
         simulate(async {
             let (cluster, group) = start().await;
             let inject = |is_on| match is_link {
@@ -224,7 +227,8 @@ fn a_group_does_not_shrink_onto_a_voter_that_has_just_stopped_taking_entries() {
             let next = [1, 2].map(NodeId::new);
             cluster.node(1).api.move_group(group, next).await.expect("it makes no check");
             sleep(SETTLED).await;
-            handle(&cluster, 4).propose(command(2)).await.expect("node 3 still votes");
+            let outcome = handle(&cluster, 4).propose(command(2)).await;
+            assert_eq!(outcome.is_err(), is_untested, "node 3 must still vote: {outcome:?}");
             inject(false);
             let voters = || cluster.node(1).cell(group).status().configuration.voters.len();
             wait_until("the move", DEADLINE, || voters() == 2).await;

@@ -13,6 +13,7 @@ use super::Replica;
 use crate::cluster::conf_change::{ConfChange, ConfChangeKind};
 use crate::cluster::reconciler::Progress;
 use crate::ids::{LogIndex, ReplicaId, Term};
+use crate::mutation::Mutation;
 use crate::ports::GroupAppend;
 use crate::raft::corrections;
 use crate::raft::output::Refusal;
@@ -26,14 +27,15 @@ const TESTED_TIMEOUTS: u64 = 60;
 /// An empty entry that the next voters must store before a change.
 #[derive(Debug)]
 pub(super) struct VoterTest {
+    /// The term, the index of the configuration, and the next voters. It counts for no others.
+    subject: (u64, LogIndex, BTreeSet<ReplicaId>),
     index: u64,
-    term: u64,
     tick: u64,
 }
 
 impl<W, R> Replica<W, R> {
-    /// Whether the voters after `change` can commit. If their quorum needs each one that answers, this appends an empty entry, and
-    /// is false until they have stored it: a stalled log or a lost lane still answers heartbeats, and takes seconds to be noticed.
+    /// Whether the voters after `change` can commit. If they are other ones, this appends an empty entry, and is false until a
+    /// quorum of them has stored it: a stalled log or a lost lane still answers heartbeats, and takes seconds to be noticed.
     pub fn test_next_voters(&mut self, change: &ConfChange) -> bool {
         let before = BTreeSet::from_iter(self.configuration.voters.iter().copied());
         let mut next = before.clone();
@@ -43,25 +45,25 @@ impl<W, R> Replica<W, R> {
                 ConfChangeKind::AddLearner | ConfChangeKind::Remove => next.remove(&step.replica),
             };
         }
-        let progress = self.progress();
-        let active = next.iter().filter(|id| progress.get(id).is_some_and(|it| it.is_active));
-        let quorum = next.len() / 2 + 1;
-        if next == before || next.len() == 1 || active.count() > quorum {
+        if next == before || Mutation::NextVotersUntested.is_on() {
             return true;
         }
         let (raft, lasts) = (&self.raft.raft, TESTED_TIMEOUTS * self.config.election_ticks);
-        let is_current = |it: &VoterTest| it.term == raft.term && self.tick < it.tick + lasts;
+        let subject = (raft.term, self.configuration.index, next);
+        let is_current = |it: &VoterTest| it.subject == subject && self.tick < it.tick + lasts;
         if let Some(test) = self.voter_test.take().filter(|it| is_current(it)) {
             let has_stored = |id: &&ReplicaId| {
                 raft.prs().get(id.get()).is_some_and(|it| it.matched >= test.index)
             };
-            let has_passed = next.iter().filter(has_stored).count() >= quorum;
+            let (.., next) = &subject;
+            let has_passed = 2 * next.iter().filter(has_stored).count() > next.len();
             self.voter_test = (!has_passed).then_some(test);
             return has_passed;
         }
-        if self.refuse_proposal().is_none() && self.step_proposal(Entry::default()).is_ok() {
-            let (index, term) = (self.raft.raft.raft_log.last_index(), self.raft.raft.term);
-            self.voter_test = Some(Box::new(VoterTest { index, term, tick: self.tick }));
+        let may_propose = self.refuse_proposal().is_none() && !raft.has_pending_conf();
+        if may_propose && self.step_proposal(Entry::default()).is_ok() {
+            let index = self.raft.raft.raft_log.last_index();
+            self.voter_test = Some(Box::new(VoterTest { subject, index, tick: self.tick }));
         }
         false
     }

@@ -28,6 +28,26 @@ fn a_second_change_waits_for_the_first() {
 }
 
 #[test]
+fn a_test_of_the_next_voters_counts_for_no_other_change_and_is_not_repeated_behind_its_own() {
+    let mut leader = leader();
+    let [without_2, without_3] = [2, 3].map(|node| change(ConfChangeKind::Remove, node));
+    let stored_by_2 = |leader: &mut TestReplica, index| {
+        take(leader);
+        leader.on_persisted(leader.appended);
+        acknowledge(leader, 1, index);
+    };
+    assert!(!leader.test_next_voters(&without_2));
+    stored_by_2(&mut leader, 2);
+    assert!(!leader.test_next_voters(&without_2), "node 3 lacks the entry");
+    assert!(!leader.test_next_voters(&without_3), "node 2 may have stalled since");
+    stored_by_2(&mut leader, 3);
+    assert!(leader.test_next_voters(&without_3));
+    assert_eq!(leader.propose_members(&without_3), Ok(LogIndex::new(4)));
+    assert!(!leader.test_next_voters(&without_3));
+    assert_eq!(leader.status().last, LogIndex::new(4));
+}
+
+#[test]
 fn a_change_takes_effect_when_its_entry_is_next_to_apply() {
     let mut replica = replica(3);
     let learner = change(ConfChangeKind::AddLearner, 4);
