@@ -12,14 +12,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyraft::{Ack, Applied, GroupHandle, Outage, ProposeError, Registry, Topic};
+use polyraft::{Ack, Applied, GroupHandle, GroupId, Outage, ProposeError, Registry, Topic};
 use polyraft_service::mutation::Mutation;
 use prost::Message;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::order::{OpenBatch, ProduceOrder};
 use super::{Logs, Replica, code_of_proposal, deadline, known_in, topic};
+use crate::cluster::Cluster;
 use crate::metrics::METERS;
 use crate::partition::{AppendMode, IN_FLIGHT_BYTES_MAX, Outcome, Query, Roll, Tail};
 use crate::protocol::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
@@ -41,6 +42,8 @@ const INFLATED_BYTES_GUESS: usize = 64 << 10;
 const OVERLOAD_PAUSE: Duration = Duration::from_millis(100);
 /// Longest wait of a request for room while others wait for its memory. They may be for partitions that have room.
 const CONTENDED_WAIT_MAX: Duration = Duration::from_secs(2);
+/// How often a batch that waits looks at the partition's verdict.
+const HANG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 type Appended = Result<PartitionProduceResponse, Invalid>;
 type Submitted = Result<JoinHandle<Result<Appended, ProposeError>>, Invalid>;
@@ -178,6 +181,9 @@ impl Logs {
                 let why = "the partition is overloaded; the batch was not appended";
                 return Err(refusal(ErrorCode::REQUEST_TIMED_OUT, why));
             }
+            hang = hang_of(&self.cluster, group.id()) => {
+                return Err(refusal(ErrorCode::KAFKA_STORAGE_ERROR, hang.to_string()));
+            }
         };
         let (roll, handle) = (self.roll(&target.settings, &tail)?, target.handle(group));
         let indexes_blocks = self.cluster.node.cluster_version() >= AppendMode::WITH_BLOCKS;
@@ -188,12 +194,20 @@ impl Logs {
             true => self.submit_stamped(&replica, batch, submit).await?,
             false => submit(&batch),
         };
+        let (cluster, group, began) = (self.cluster.clone(), group.id(), target.began);
         // A task of its own returns the room even if the client reads no answers.
         Ok(tokio::spawn(async move {
-            let applied = applied.await;
+            let applied = tokio::select! {
+                biased;
+                applied = applied => applied,
+                // Its answer holds up those of other partitions. Only an idempotent producer's retry doubles nothing.
+                _ = hang_of(&cluster, group), if header.producer_id >= 0 => {
+                    Err(ProposeError::TimedOut { group, deadline: began.elapsed() })
+                }
+            };
             drop(room);
             if matches!(applied, Err(ProposeError::Overloaded { .. })) {
-                tokio::time::sleep(OVERLOAD_PAUSE).await;
+                sleep(OVERLOAD_PAUSE).await;
             }
             Ok(appended(&applied?, &header, is_log_time, (&tail, epoch)))
         }))
@@ -320,6 +334,16 @@ impl<'a> Target<'a> {
             (true, group) if self.settings.ack == Ack::Quorum => group,
             (true, group) => group.with_ack(self.settings.ack),
             (false, group) => group.without_topic_minimum(),
+        }
+    }
+}
+
+/// Returns once the group's leader applies nothing.
+async fn hang_of(cluster: &Cluster, group: GroupId) -> Outage {
+    loop {
+        sleep(HANG_CHECK_INTERVAL).await;
+        if let Some(hang @ Outage::NotApplying { .. }) = cluster.node.fitness().outage(group) {
+            return hang;
         }
     }
 }

@@ -2,6 +2,7 @@
 
 mod damage;
 mod guards;
+mod hangs;
 mod order;
 mod partitions;
 
@@ -36,16 +37,23 @@ struct Client(TcpStream);
 
 impl Brokers {
     async fn start(nodes: u64, sasl: bool, shape: impl FnOnce(TopicSpec) -> TopicSpec) -> Self {
+        Self::start_with(nodes, sasl, shape, |_, machine| Box::new(machine)).await
+    }
+
+    /// `wrap` gets each partition's index and machine.
+    async fn start_with(
+        nodes: u64,
+        sasl: bool,
+        shape: impl FnOnce(TopicSpec) -> TopicSpec,
+        wrap: impl Fn(u32, PartitionMachine) -> Box<dyn StateMachine> + Send + Sync + 'static,
+    ) -> Self {
         let tails: Vec<Arc<Tails>> = (0..nodes).map(|_| Arc::default()).collect();
         let opened = tails.clone();
         let cluster =
             TestCluster::start_with(nodes, sasl, move |node, group| -> Box<dyn StateMachine> {
                 let name = group.partition().unwrap();
-                Box::new(PartitionMachine::new(opened[node as usize - 1].open(
-                    group.id(),
-                    name.topic,
-                    name.index,
-                )))
+                let tail = opened[node as usize - 1].open(group.id(), name.topic, name.index);
+                wrap(name.index, PartitionMachine::new(tail))
             });
         let (cluster, mut tasks) = (cluster.await, JoinSet::new());
         // The tests' timestamps are from 1970.

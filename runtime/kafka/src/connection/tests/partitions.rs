@@ -268,20 +268,3 @@ async fn producers_go_on_beside_one_full_disk_and_stop_at_two() {
     let full = Err(ErrorCode::KAFKA_STORAGE_ERROR);
     until(async || (client.produce(-1, record(b"x")).await == full).then_some(())).await;
 }
-
-/// Method: the leader's report of a hung machine is set by hand, again if its node has corrected it.
-#[tokio::test]
-async fn a_partition_that_applies_nothing_refuses_batches_and_holds_up_no_connection() {
-    let brokers = Brokers::start(1, false, |it| it).await;
-    let (mut client, group) = (brokers.lead(1, 0).await, brokers.partition(1, 0).await);
-    let fitness = &brokers.broker(1).node.parts().directory.fitness;
-    until(async || {
-        fitness.conditions().set_hung([group.id()].into_iter());
-        client
-            .produce(-1, record(b"x"))
-            .await
-            .err()
-            .filter(|it| *it == ErrorCode::KAFKA_STORAGE_ERROR)
-    })
-    .await;
-}
