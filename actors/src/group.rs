@@ -160,6 +160,8 @@ pub struct Group {
     inbox: OwnInbox<GroupMail>,
     /// Whether the replica was fed since its output was taken.
     dirty: bool,
+    /// Whether the replica was quiesced after the last turn.
+    was_quiesced: bool,
     /// The commit index that waits for an append to travel with, and its timer.
     announcing: Option<(LogIndex, SpawnHandle)>,
     linger: CommitLinger,
@@ -195,6 +197,7 @@ impl Group {
             live_seen: 0,
             inbox,
             dirty: true,
+            was_quiesced: false,
             announcing: None,
             linger: CommitLinger::default(),
             leading: Leading::default(),
@@ -291,6 +294,15 @@ impl Group {
         }
         self.ports.next_tick.set(self.replica.due());
         self.announce_later(ctx);
+    }
+
+    /// Not after each turn: reads leave a group quiesced, and use its inbox.
+    fn shrink_once_quiesced(&mut self) {
+        let was_quiesced = std::mem::replace(&mut self.was_quiesced, self.replica.is_quiesced());
+        if self.was_quiesced && !was_quiesced {
+            self.replica.shrink_to_fit();
+            self.inbox.shrink_to_fit();
+        }
     }
 
     /// Answers the confirmed reads that need no state machine, and returns the others.
@@ -487,6 +499,7 @@ impl TakesTurns for Group {
         }
         let share = self.ports.memory.hold(self.replica.bytes_in_memory());
         self.replica.hold_within(share, self.ports.memory.has_spare());
+        self.shrink_once_quiesced();
         // Any acknowledgement may release a held answer.
         Some(if self.leading.held.is_empty() {
             self.replica.wake_filter()

@@ -205,6 +205,12 @@ impl<M: Mail> OwnInbox<M> {
         }
     }
 
+    /// Frees the buffer that waits for the next mail.
+    pub(crate) fn shrink_to_fit(&self) {
+        self.spare.take();
+        self.inbox.state().mail.shrink_to_fit();
+    }
+
     /// Gives the actor a turn. Its timers need this: they may run after the turn.
     pub(crate) fn ring(&self) {
         let waker = self.inbox.state().waker.take();
@@ -401,6 +407,19 @@ mod tests {
         };
         assert!(room_after(3) >= 3);
         assert_eq!(room_after(1_000), 0);
+    }
+
+    #[test]
+    fn shrinking_frees_the_buffer_and_keeps_the_mail() {
+        let own = OwnInbox::<Number>::default();
+        for waiting in [0, 1] {
+            own.reuse(Vec::with_capacity(SPARE_LEN_MAX));
+            (0..waiting).for_each(|_| deliver_fact(&*own.address(), Number(1)));
+            own.shrink_to_fit();
+            own.sleep(None, Waker::noop());
+            assert_eq!(own.inbox.state().mail.capacity(), waiting);
+            assert_eq!(own.take().len(), waiting);
+        }
     }
 
     #[test]

@@ -58,6 +58,11 @@ impl ApplyQueue {
         prefetch::queue(&self.in_flight);
     }
 
+    pub(crate) fn shrink_to_fit(&mut self) {
+        self.queued.shrink_to_fit();
+        self.in_flight.shrink_to_fit();
+    }
+
     /// Adds committed entries, in order.
     pub fn push(&mut self, entries: Vec<Entry>) {
         for entry in entries {

@@ -41,6 +41,10 @@ impl<W> PendingProposals<W> {
         prefetch::queue(&self.waiting);
     }
 
+    pub(crate) fn shrink_to_fit(&mut self) {
+        self.waiting.shrink_to_fit();
+    }
+
     /// Registers a waiter, before its entry is proposed.
     pub fn register(&mut self, index: LogIndex, term: Term, waiter: W) {
         if let Some(&(last, _, _)) = self.waiting.back() {

@@ -80,6 +80,13 @@ impl LogTail {
         prefetch::queue(&self.term_runs);
     }
 
+    pub(crate) fn shrink_to_fit(&mut self) {
+        // Otherwise the next entry would double it again.
+        if self.entries.capacity() > 2 * self.entries.len() {
+            self.entries.shrink_to_fit();
+        }
+    }
+
     /// The last entry compacted away.
     pub fn compacted(&self) -> CompactionPoint {
         self.compacted

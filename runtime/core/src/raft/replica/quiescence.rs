@@ -105,6 +105,15 @@ impl<W, R> Replica<W, R> {
         self.quiescence.is_quiesced && self.raft.raft.leader_id != 0
     }
 
+    /// Frees the unused room of its queues of entries, which otherwise keep the size of their largest burst.
+    pub fn shrink_to_fit(&mut self) {
+        self.raft.mut_store().shrink_to_fit();
+        self.raft.raft.raft_log.unstable.entries.shrink_to_fit();
+        self.applying.shrink_to_fit();
+        self.pending.shrink_to_fit();
+        self.held.shrink_to_fit();
+    }
+
     /// A leader that has nothing to do quiesces from its next heartbeats on.
     pub(super) fn quiesce_if_settled(&mut self) {
         self.quiescence.is_quiesced = self.is_settled();

@@ -159,6 +159,17 @@ fn a_quiesced_leader_on_a_stalled_disk_transfers_leadership_once_others_have_wri
 }
 
 #[test]
+fn a_leader_goes_on_after_it_has_shrunk_its_queues() {
+    let mut leader = quiesced_leader();
+    let room = |leader: &TestReplica| leader.raft.raft.raft_log.unstable.entries.capacity();
+    assert_ne!(room(&leader), 0);
+    leader.shrink_to_fit();
+    assert_eq!(room(&leader), 0);
+    propose(&mut leader, "a");
+    assert_eq!(leader.take_output().appends.len(), 1);
+}
+
+#[test]
 fn reads_do_not_wake_a_group() {
     let mut leader = quiesced_leader();
     leader.read("r");
