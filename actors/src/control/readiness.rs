@@ -72,7 +72,9 @@ fn reasons(parts: &NodeParts, counts: fn(GroupId) -> bool) -> Vec<String> {
     ];
     let full = stores.into_iter().filter(|(_, is_full)| *is_full);
     reasons.extend(full.map(|(store, _)| format!("the disk or the map of the {store} is full")));
-    if !parts.log_progress.is_full() && parts.log_progress.is_blocked(parts.clock.now()) {
+    if !parts.log_progress.is_full()
+        && parts.log_progress.stalled_for(parts.clock.now()) >= STALL_MAX
+    {
         reasons.push(format!("the disk of the log has stalled for more than {STALL_MAX:?}"));
     }
     let disk = &parts.slots.disk;

@@ -102,11 +102,6 @@ impl LogWriterProgress {
         self.probed_since.store(0, Relaxed);
     }
 
-    /// Whether the disk is full, or has stalled for [`STALL_MAX`].
-    pub(crate) fn is_blocked(&self, now: Moment) -> bool {
-        self.is_full() || self.stalled_for(now) >= STALL_MAX
-    }
-
     /// Whether the disk is full: nothing is acknowledged until it has room.
     pub fn is_full(&self) -> bool {
         self.full_since.load(Relaxed) != 0
@@ -204,8 +199,8 @@ mod tests {
             (LogWriterProgress::default(), |s| Moment::new(Duration::from_secs(s)));
         [0, 4].into_iter().for_each(|second| progress.probe_started(at(second)));
         assert_eq!(progress.stalled_for(at(4)), Duration::ZERO);
-        assert!(progress.is_blocked(at(5)));
+        assert_eq!(progress.stalled_for(at(5)), STALL_MAX);
         progress.commit_is_durable(1);
-        assert!(!progress.is_blocked(at(6)));
+        assert_eq!(progress.stalled_for(at(6)), Duration::ZERO);
     }
 }

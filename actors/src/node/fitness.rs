@@ -153,7 +153,12 @@ impl NodeParts {
         self.outage_without(group, &BTreeSet::new())
     }
 
-    /// The same if the replicas on the nodes `stopped` were out of sync.
+    /// The same, unless it is the lack of a leader.
+    pub fn write_outage(&self, group: GroupId) -> Option<Outage> {
+        self.outage(group).filter(|outage| !outage.lacks_leader())
+    }
+
+    /// The outage if the replicas on the nodes `stopped` were out of sync.
     pub fn outage_without(&self, group: GroupId, stopped: &BTreeSet<NodeId>) -> Option<Outage> {
         let registry = self.registry_view().newest();
         let topic = registry.as_ref().and_then(|it| it.partition_of(group)).map(|(topic, _)| topic);

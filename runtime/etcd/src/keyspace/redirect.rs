@@ -43,8 +43,8 @@ impl KeyspaceHandle {
 
     /// The outage that stops writes while there is a leader. A full disk is left out: the NOSPACE alarm reports it.
     pub fn write_outage(&self) -> Option<Outage> {
-        let outage = self.commons.node.fitness().outage(self.group.id());
-        outage.filter(|it| !it.lacks_leader() && !matches!(it, Outage::NoSpace { .. }))
+        let outage = self.commons.node.fitness().write_outage(self.group.id());
+        outage.filter(|it| !matches!(it, Outage::NoSpace { .. }))
     }
 
     /// Whether the node is cut off, and may bypass its replica. Even a serializable read then waits for other nodes.

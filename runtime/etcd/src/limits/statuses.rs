@@ -129,7 +129,7 @@ pub(crate) fn of_propose(error: &ProposeError) -> Status {
         ProposeError::TooLarge { .. } | ProposeError::BatchLength { .. } => too_large(),
         ProposeError::Faulted { .. }
         | ProposeError::NotEnoughReplicas { .. }
-        | ProposeError::OlderCluster { .. } => Status::unavailable(UNHEALTHY),
+        | ProposeError::OlderCluster { .. } => unhealthy(),
         ProposeError::Stopped { .. } => Status::unavailable(STOPPED),
         other => Status::unavailable(other.to_string()),
     }
@@ -140,7 +140,7 @@ pub(crate) fn of_read(error: &ReadError) -> Status {
     match error {
         ReadError::TimedOut { .. } => Status::unavailable(TIMED_OUT),
         ReadError::Overloaded { .. } => Status::resource_exhausted(TOO_MANY_REQUESTS),
-        ReadError::Faulted { .. } => Status::unavailable(UNHEALTHY),
+        ReadError::Faulted { .. } => unhealthy(),
         ReadError::Stopped { .. } => Status::unavailable(STOPPED),
         // Another node answers.
         damaged @ ReadError::Damaged { .. } => Status::unavailable(damaged.to_string()),

@@ -69,7 +69,7 @@ async fn run(parts: Arc<NodeParts>, last: LastHealth) {
         metrics::gauge!("polyraft_cluster_groups_refusing_writes"),
     ]
     .map(GaugeShare::new);
-    let is_refusing = |group| parts.outage(group).is_some_and(|it| !it.lacks_leader());
+    let is_refusing = |group| parts.write_outage(group).is_some();
     // A survey does not pass a faulty link.
     let is_only_hidden = |group| {
         let has_faulty_links = parts.directory.fitness.conditions().faulty_links().next().is_some();

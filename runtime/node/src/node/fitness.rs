@@ -106,7 +106,12 @@ impl Fitness<'_> {
         self.parts.outage(group)
     }
 
-    /// The same if the replicas on the nodes `stopped` were out of sync. It assumes that the leader stays, but is
+    /// The [outage](Self::outage) of a group that has a leader and still takes no writes; `None` without a leader.
+    pub fn write_outage(self, group: GroupId) -> Option<Outage> {
+        self.parts.write_outage(group)
+    }
+
+    /// The [outage](Self::outage) if the replicas on the nodes `stopped` were out of sync. It assumes that the leader stays, but is
     /// [`Outage::NoLeader`] if broken links would keep the other voters from electing one.
     pub fn outage_without(self, group: GroupId, stopped: &BTreeSet<NodeId>) -> Option<Outage> {
         self.parts.outage_without(group, stopped)

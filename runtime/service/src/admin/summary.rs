@@ -24,7 +24,6 @@ use crate::admin::event_log::{Event, EventLog};
 use crate::admin::event_watch::unix_ms;
 use crate::admin::latency::{LatencyWindow, PipelineLatency};
 use crate::cluster::cluster_report::state_of;
-use crate::cluster::group_state::refusal;
 use crate::cluster::wording;
 
 /// Groups in a list of those that stand out.
@@ -60,7 +59,7 @@ impl SummarySource {
         let uptime = self.started.elapsed();
         let mut status = node.status();
         status.groups.retain(|group| group.group != REGISTRY_GROUP);
-        let is_refusing = |group| refusal(node, group).is_some();
+        let is_refusing = |group| node.fitness().write_outage(group).is_some();
         let groups = GroupCounts::of(&status.groups, groups_expected, is_refusing);
         let lagging = lagging(&status.groups, &node.metadata());
         Summary {

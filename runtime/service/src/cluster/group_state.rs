@@ -12,14 +12,10 @@ use serde::{Deserialize, Serialize};
 /// Most rows of a list in one answer.
 pub(crate) const ROWS_MAX: usize = 10_000;
 
-/// Why a group takes no writes although it has a leader.
-pub(crate) fn refusal(node: &Node, group: GroupId) -> Option<Outage> {
-    node.fitness().outage(group).filter(|outage| !outage.lacks_leader())
-}
-
-/// The [`refusal`] of each of these groups that has one, in words.
+/// Why each of these groups takes no writes although it has a leader, in words.
 pub(crate) fn refusals(node: &Node, groups: impl Iterator<Item = u64>) -> BTreeMap<u64, String> {
-    groups.filter_map(|id| Some((id, refusal(node, GroupId::new(id))?.to_string()))).collect()
+    let outage = |id| node.fitness().write_outage(GroupId::new(id));
+    groups.filter_map(|id| Some((id, outage(id)?.to_string()))).collect()
 }
 
 /// The desired nodes of a group.
