@@ -1,5 +1,6 @@
 //! The control plane: the registry's client, the reconciler, and checks of the cluster's health.
 
+mod absent_members;
 mod applied_entries;
 pub mod balancing;
 mod block_repair;

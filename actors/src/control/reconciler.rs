@@ -20,18 +20,18 @@ use polyraft_core::cluster::cluster_map::ClusterMap;
 use polyraft_core::cluster::cluster_version::WITH_TOPICS;
 use polyraft_core::cluster::health::ClusterHealth;
 use polyraft_core::cluster::peer_data::Replacement;
-use polyraft_core::cluster::reconciler::{self, LocalNode, LocalReplica, Progress, Step};
+use polyraft_core::cluster::reconciler::{self, LocalNode, LocalReplica, Step};
 use polyraft_core::cluster::registry::{
     Accepted, Command, LayoutCommand, REGISTRY_GROUP, Registry, RegistryError, codec,
 };
-use polyraft_core::entry::Configuration;
-use polyraft_core::ids::{GroupId, NodeId, ReplicaId};
-use polyraft_core::ports::{Contact, Lane, PeerAddress};
+use polyraft_core::ids::{GroupId, NodeId};
+use polyraft_core::ports::{Lane, PeerAddress};
 use polyraft_core::status::{Health, Role};
 use polyraft_core::wire::registry_wire::{RegistryBody, RegistryFrame};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
+use crate::control::absent_members::AbsentMembers;
 use crate::control::maintenance::{self, comparison};
 use crate::control::registry_client::{ANSWER_MAX, serving_here};
 use crate::control::steps::carry_out;
@@ -464,17 +464,19 @@ fn nodes_of_file(parts: &NodeParts, registry: &Registry) -> impl Iterator<Item =
 
 /// What is on this node. For groups that are led here and have an open change, also their members' progress.
 async fn local_node(parts: &NodeParts, registry: &Registry) -> LocalNode {
-    let mut replicas = BTreeMap::new();
+    let (mut replicas, mut absent) = (BTreeMap::new(), AbsentMembers::new(parts));
     for (group, cell) in parts.directory.groups().into_iter().filter(|(_, cell)| cell.is_stored()) {
         let status = cell.status();
         let leads = status.role == Role::Leader && status.health == Health::Healthy;
-        let configuration = status.configuration;
+        let configuration = status.configuration.clone();
         let mut led = None;
         if leads && reconciler::has_pending_change(registry, parts.node, group, &configuration) {
             let (reply, progress) = oneshot::channel();
             if parts.directory.tell(group, GetProgress { reply }) {
                 led = timeout(ANSWER_MAX, progress).await.ok().and_then(Result::ok);
-                led.iter_mut().for_each(|led| note_absent(parts, &configuration, led));
+            }
+            if let Some(led) = &mut led {
+                absent.mark(&status, led).await;
             }
         }
         let replica = status.replica;
@@ -482,22 +484,6 @@ async fn local_node(parts: &NodeParts, registry: &Registry) -> LocalNode {
         replicas.insert(group, LocalReplica { replica, configuration, led, is_damaged });
     }
     LocalNode { node: parts.node, data: parts.data, replicas }
-}
-
-/// A leader remembers for an election timeout who answered. A member whose disk was lost since then answers no more, and
-/// a group that shrank onto it would be blocked for good: it counts only while its node is connected, and its log is not stalled.
-fn note_absent(
-    parts: &NodeParts,
-    configuration: &Configuration,
-    led: &mut BTreeMap<ReplicaId, Progress>,
-) {
-    for (replica, progress) in led {
-        let is_here = |node| {
-            (node == parts.node || parts.transport.contact(node) == Contact::Connected)
-                && !parts.directory.fitness.conditions().is_log_stalled(node)
-        };
-        progress.is_active &= configuration.node_of(*replica).is_some_and(is_here);
-    }
 }
 
 impl Actor for Reconciler {

@@ -19,7 +19,7 @@ use polyraft_core::cluster::cluster_version::WITH_SESSIONS;
 use polyraft_core::cluster::leadership::Leadership;
 use polyraft_core::ids::{GroupId, LogIndex, NodeId};
 use polyraft_core::mutation::Mutation;
-use polyraft_core::status::Health;
+use polyraft_core::status::{Health, Role};
 use polyraft_core::time::Moment;
 use tokio::task::JoinSet;
 
@@ -150,6 +150,15 @@ impl StuckReplicas {
             >= SILENT_TIMEOUTS * parts.election_timeout()
     }
 
+    /// A leader waits longer only if other nodes have trouble too. Otherwise it moves once, and its successor stays.
+    fn doublings_of(&self, parts: &NodeParts, cell: &GroupCell) -> u32 {
+        let calm = CALM_TIMEOUTS * parts.election_timeout();
+        let leads_among_sound_nodes = self.doublings > 0
+            && cell.with_status(|status| status.role == Role::Leader)
+            && !parts.directory.fitness.conditions().has_peer_bypassed(calm);
+        if leads_among_sound_nodes { 0 } else { self.doublings }
+    }
+
     /// Looks at one replica. Returns the nodes that do better, if it is stuck.
     pub fn check(
         &mut self,
@@ -159,7 +168,6 @@ impl StuckReplicas {
     ) -> Vec<NodeId> {
         let known = self.waiting.get(&group).map(|waiting| waiting.task);
         let task = Task::of(cell, known);
-        let wait = parts.election_timeout() * (1 << self.doublings);
         if task != known
             && let Some(ended) = self.waiting.remove(&group)
             && ended.is_outdone(now)
@@ -172,6 +180,8 @@ impl StuckReplicas {
         else {
             return Vec::new();
         };
+        let doublings = self.doublings_of(parts, cell);
+        let wait = parts.election_timeout() * (1 << doublings);
         let new = || Waiting { task, since: now, probes: 0, ahead: BTreeMap::new() };
         let waiting = self.waiting.entry(group).or_insert_with(new);
         if waiting.is_outdone(now) {
@@ -184,7 +194,7 @@ impl StuckReplicas {
         }
         // Machines often hang together, and clients write to some of them only once others have been bypassed.
         let has_company = self.stuck_at > Moment::START && now.since(self.stuck_at) < wait;
-        let wait = if has_company && self.doublings == 0 { wait / 8 } else { wait };
+        let wait = if has_company && doublings == 0 { wait / 8 } else { wait };
         let is_due =
             waiting.probes == 0 && waiting.ahead.is_empty() && now.since(waiting.since) >= wait;
         if is_due && self.probes.len() < PROBES_MAX && parts.cluster_version() >= WITH_SESSIONS {

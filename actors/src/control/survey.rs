@@ -28,7 +28,7 @@ use crate::node::node_parts::NodeParts;
 pub const SURVEY_MAX: Duration = Duration::from_millis(2_500);
 /// Longest wait for a peer, and for a quorum of the registry.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// Longest that a transfer of leadership waits for its target's inventory.
+/// Longest that a transfer of leadership or a change of members waits for its target's inventory.
 const TARGET_MAX: Duration = Duration::from_millis(500);
 
 /// The cluster as this node sees it now.
@@ -94,8 +94,7 @@ pub(super) async fn to_fit_targets(
         .iter()
         .filter(|(group, to)| is_preferred || may_be_witness(*group, *to) || may_be_stuck(*to));
     for peer in BTreeSet::from_iter(asked.map(|(_, to)| *to)) {
-        let answer = registry_client::call(parts, peer, RegistryBody::Survey, TARGET_MAX).await;
-        if let Some(RegistryBody::Inventory(held)) = answer {
+        if let Some(held) = inventory_of(parts, peer).await {
             let is_fit = |group: &GroupId| {
                 held.replicas.get(group).is_none_or(|it| it.serves)
                     && !(is_preferred && held.damaged.contains(group))
@@ -104,6 +103,14 @@ pub(super) async fn to_fit_targets(
         }
     }
     transfers
+}
+
+/// What a peer has, if it says so quickly.
+pub(super) async fn inventory_of(parts: &NodeParts, peer: NodeId) -> Option<Inventory> {
+    match registry_client::call(parts, peer, RegistryBody::Survey, TARGET_MAX).await? {
+        RegistryBody::Inventory(held) => Some(held),
+        _ => None,
+    }
 }
 
 /// Brings this node's view of the registry up to date. Returns whether a quorum has confirmed it.

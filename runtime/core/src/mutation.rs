@@ -141,6 +141,8 @@ pub enum Mutation {
     HungActorsIgnored,
     /// A group shrinks onto any voters that answer heartbeats.
     NextVotersUntested,
+    /// A change of members counts on a replica that applies nothing, or is behind a faulty link.
+    HalfWorkingMembersCounted,
 }
 
 thread_local! {

@@ -237,6 +237,96 @@ fn a_group_does_not_shrink_onto_a_voter_that_has_just_stopped_taking_entries() {
     }
 }
 
+#[test]
+fn a_group_does_not_shrink_onto_a_voter_that_applies_nothing() {
+    for is_counted in [false, true] {
+        Mutation::set(is_counted.then_some(Mutation::HalfWorkingMembersCounted));
+        simulate(async {
+            let (cluster, group) = start().await;
+            let voters = || cluster.node(1).cell(group).status().configuration.voters.len();
+            cluster.node(3).gate.shut(ActorKind::Applier, true);
+            handle(&cluster, 1).propose(command(2)).await.expect("a majority is sound");
+            sleep(SETTLED).await;
+            let next = [1, 3].map(NodeId::new);
+            cluster.node(1).api.move_group(group, next).await.expect("it makes no check");
+            sleep(SETTLED).await;
+            assert_eq!(voters(), if is_counted { 2 } else { 3 });
+            cluster.node(3).gate.shut(ActorKind::Applier, false);
+            wait_until("the move", DEADLINE, || voters() == 2).await;
+            cluster.stop().await;
+        });
+    }
+}
+
+/// Between `node` and all others, both ways.
+fn clog_all(cluster: &MemoryCluster, node: u64, lane: Lane, is_on: bool) {
+    for peer in (1..=4).filter(|peer| *peer != node) {
+        cluster.node(node).transport.clog(NodeId::new(peer), lane, is_on);
+        cluster.node(peer).transport.clog(NodeId::new(node), lane, is_on);
+    }
+}
+
+#[test]
+fn a_move_hands_no_leadership_to_a_node_whose_calls_are_stuck() {
+    for is_counted in [false, true] {
+        Mutation::set(is_counted.then_some(Mutation::HalfWorkingMembersCounted));
+        simulate(async {
+            let (cluster, group) = start().await;
+            clog_all(&cluster, 3, Lane::Request, true);
+            propose_beside(&handle(&cluster, 3), 2);
+            sleep(SETTLED).await;
+            let next = [3, 4].map(NodeId::new);
+            cluster.node(1).api.move_group(group, next).await.expect("it makes no check");
+            let mut has_led = false;
+            for _ in 0..300 {
+                sleep(Duration::from_millis(100)).await;
+                has_led |= cluster.node(3).cell(group).status().leader == Some(NodeId::new(3));
+            }
+            assert_eq!(has_led, is_counted);
+            clog_all(&cluster, 3, Lane::Request, false);
+            cluster.stop().await;
+        });
+    }
+}
+
+#[test]
+fn one_of_two_voters_whose_calls_are_stuck_hands_over_for_good() {
+    simulate(async {
+        let (cluster, group) = start_with(4, 2).await;
+        let preferred = Some(NodeId::new(1));
+        cluster.node(1).api.set_preferred_leader(group, preferred).await.expect("all nodes run");
+        clog_all(&cluster, 1, Lane::Request, true);
+        propose_beside(&handle(&cluster, 4), 100);
+        sleep(SETTLED).await;
+        for number in 2..90 {
+            let quick = handle(&cluster, 4).with_deadline(Duration::from_secs(1));
+            quick.propose(command(number)).await.expect("node 2 leads");
+            sleep(Duration::from_secs(1)).await;
+        }
+        clog_all(&cluster, 1, Lane::Request, false);
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn the_check_names_a_group_whose_only_voter_sends_no_heartbeats() {
+    simulate(async {
+        let (cluster, _) = start().await;
+        let (api, voter) = (&cluster.node(1).api, [NodeId::new(4)]);
+        let group = api.add_group("one", voter).await.expect("all nodes run");
+        sleep(SETTLED).await;
+        for is_cut in [true, false] {
+            clog_all(&cluster, 4, Lane::Control, is_cut);
+            sleep(SETTLED).await;
+            let health = ClusterView::of(api).await.health.expect("it is current");
+            assert_eq!(health.keyspaces[&group.get()].outage.is_some(), is_cut);
+            let there = ClusterView::of(&cluster.node(4).api).await.health.expect("it is current");
+            assert!(there.keyspaces.values().all(|it| it.outage.is_none()), "{there:?}");
+        }
+        cluster.stop().await;
+    });
+}
+
 /// Its successor would need its vote, and a vote needs the log.
 #[test]
 fn a_leader_whose_log_writer_hangs_stays_if_no_other_could_be_elected() {
@@ -576,6 +666,28 @@ fn a_second_hang_is_noticed_as_soon_as_the_first() {
             victim.gate.shut(ActorKind::Applier, false);
             sleep(SETTLED).await;
         }
+        cluster.stop().await;
+    });
+}
+
+/// Each earlier hang ends just after it was noticed, as on a starved processor, so that the node's wait doubles.
+#[test]
+fn brief_hangs_of_one_node_delay_no_later_handover() {
+    simulate(async {
+        let (cluster, group) = start().await;
+        let victim = cluster.node(2);
+        for round in 10..14 {
+            victim.gate.shut(ActorKind::Applier, true);
+            propose_beside(&handle(&cluster, 1), round);
+            wait_until("the bypass", DEADLINE, || victim.cell(group).is_bypassed()).await;
+            victim.gate.shut(ActorKind::Applier, false);
+            wait_until("its end", DEADLINE, || !victim.cell(group).is_bypassed()).await;
+        }
+        victim.api.move_leader(group, NodeId::new(2)).await.expect("it is in sync");
+        victim.gate.shut(ActorKind::Applier, true);
+        let quick = handle(&cluster, 4).with_deadline(Duration::from_secs(5));
+        quick.propose(command(20)).await.expect("another replica takes over");
+        victim.gate.shut(ActorKind::Applier, false);
         cluster.stop().await;
     });
 }

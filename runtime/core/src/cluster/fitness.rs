@@ -207,6 +207,8 @@ struct Peer {
     slow_at: Option<Moment>,
     /// When it last did worse than this node, whatever the kind of group.
     worse_at: Option<Moment>,
+    /// When it last bypassed a replica.
+    bypassed_at: Option<Moment>,
     probes: BTreeMap<Lane, LaneProbes>,
 }
 
@@ -309,6 +311,19 @@ impl Conditions {
         self.peers.keys().chain([&self.node]).all(|node| self.keeps_up(*node))
     }
 
+    /// Whether any peer has bypassed a replica `within` this time.
+    pub fn has_peer_bypassed(&self, within: Duration) -> bool {
+        self.peers
+            .values()
+            .filter_map(|peer| peer.bypassed_at)
+            .any(|at| self.now.since(at) < within)
+    }
+
+    /// Whether `node` says that the groups of `kind` meet this obstacle there.
+    pub fn has_obstacle(&self, node: NodeId, kind: &str, obstacle: Obstacle) -> bool {
+        self.of(node).is_some_and(|it| it.has(kind, obstacle))
+    }
+
     /// A heartbeat has arrived. It echoes the one that this node sent at `echoed`.
     pub fn on_heartbeat(
         &mut self,
@@ -363,7 +378,10 @@ impl Conditions {
             }
             keep_since(&mut peer.better_linked_since, links == Some(Ordering::Less), now);
             keep_since(&mut peer.broken_since, broken.contains(node), now);
-            if links == Some(Ordering::Greater) || has_worse_disk {
+            let has_bypasses = peer.condition().is_some_and(|it| it.has_bypasses);
+            peer.bypassed_at = has_bypasses.then_some(now).or(peer.bypassed_at);
+            let has_worse_replicas = has_bypasses && !self.own.has_bypasses;
+            if links == Some(Ordering::Greater) || has_worse_disk || has_worse_replicas {
                 peer.worse_at = Some(now);
             }
         }
@@ -407,6 +425,7 @@ impl Conditions {
             (DiskCondition::Stalled, _) => self.has_been_sound(peer),
             (DiskCondition::Slow, _) | (_, Ordering::Greater) => false,
             _ if self.has_slower_quorum(node, voters) => false,
+            _ if self.is_easier_to_call(node, voters) => true,
             (_, Ordering::Less) if !self.is_only_less_loaded(other, voters) => {
                 let reaches_more_voters = other.missing_among(voters) < own.missing_among(voters)
                     && self.has_broken_link_to(voters);
@@ -435,7 +454,8 @@ impl Conditions {
     }
 
     fn has_slower_quorum(&self, node: NodeId, voters: &[NodeId]) -> bool {
-        self.has_fast_quorum(self.node, voters) && !self.has_fast_quorum(node, voters)
+        !self.has_fast_quorum(node, voters)
+            && (self.has_fast_quorum(self.node, voters) || self.has_slower_links(node, self.node))
     }
 
     /// Whether `node` says that its disks are sound, and has a listener for `kind`.
@@ -513,7 +533,7 @@ impl Conditions {
     ) -> Option<Outage> {
         let Some(led) = led else { return Some(Outage::NoLeader) };
         let (leader, needed) = (led.leader, needed(led, min_in_sync));
-        if self.of(leader).is_some_and(|it| it.has(kind, Obstacle::NoListener)) {
+        if self.has_obstacle(leader, kind, Obstacle::NoListener) {
             return Some(Outage::NoListener { leader });
         }
         let voters = || led.replicas.iter().filter(|it| it.is_voter && !stopped.contains(&it.node));

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use polyraft::{
-    ClusterHealth, GroupHealth, GroupId, GroupRecord, Node, NodeHealth, NodeId, NodeState, Outage,
-    Placement, REGISTRY_GROUP, Risk,
+    ClusterHealth, GroupHealth, GroupId, GroupRecord, Impairment, Node, NodeHealth, NodeId,
+    NodeState, Outage, Placement, REGISTRY_GROUP, Risk,
 };
 use serde::{Deserialize, Serialize};
 
@@ -228,7 +228,13 @@ fn is_unseen(
 fn is_shown(node: &Node, group: &GroupView, outage: &Outage) -> bool {
     // The survey may know a leader whose report has not come yet. Leaders of early releases say nothing to either.
     let has_no_leader = group.leader.is_none() && node.cluster_version() >= VERSION_WITH_REPORTS;
-    (group.has_quorum || group.needs_witness) && (!outage.lacks_leader() || has_no_leader)
+    let is_cut_off = |leader| {
+        *outage == Outage::NoLeader
+            && node.fitness().unheard_peers().contains(&NodeId::new(leader))
+            && !node.fitness().impairments().contains(&Impairment::CutOff)
+    };
+    (group.has_quorum || group.needs_witness)
+        && (!outage.lacks_leader() || has_no_leader || group.leader.is_some_and(is_cut_off))
 }
 
 /// Whether the last error of a link shows that something runs at the other end.

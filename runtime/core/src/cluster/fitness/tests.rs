@@ -315,6 +315,18 @@ fn leadership_does_not_return_to_a_disk_that_is_slow_now_and_then() {
 }
 
 #[test]
+fn leadership_does_not_return_to_a_node_that_has_just_bypassed_a_replica() {
+    let (mut nodes, steady) = (Nodes::new(3), Duration::from_secs(5));
+    nodes.at(1).set_bypasses(true);
+    nodes.pass(300);
+    nodes.at(1).set_bypasses(false);
+    for (millis, returns) in [(4_000, false), (2_000, true)] {
+        nodes.pass(millis);
+        assert_eq!(nodes.at(2).would_keep_leading(id(1), (KIND, &[]), steady), returns);
+    }
+}
+
+#[test]
 fn a_leader_with_slow_links_stays_if_the_others_could_elect_nobody() {
     use SyncState::*;
     let mut nodes = Nodes::new(3);

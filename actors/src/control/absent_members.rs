@@ -1,0 +1,83 @@
+//! Absent members: those that answer their leader, and on which no change of members may count all the same.
+//!
+//! A leader remembers for an election timeout who answered, and a half-working node goes on answering. A group that shrank onto
+//! such a member would stop, and one that handed over to it would get the leadership back.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use polyraft_core::cluster::fitness::Obstacle;
+use polyraft_core::cluster::health::Inventory;
+use polyraft_core::cluster::reconciler::Progress;
+use polyraft_core::entry::Member;
+use polyraft_core::ids::{NodeId, ReplicaId};
+use polyraft_core::mutation::Mutation;
+use polyraft_core::ports::Contact;
+use polyraft_core::status::GroupStatus;
+
+use crate::control::survey;
+use crate::directory::fitness::kind_of;
+use crate::node::node_parts::NodeParts;
+
+/// For one pass of the reconciler.
+pub(super) struct AbsentMembers<'a> {
+    parts: &'a NodeParts,
+    /// Of the peers that bypass some replicas; `None` if one has not answered.
+    inventories: BTreeMap<NodeId, Option<Inventory>>,
+}
+
+impl<'a> AbsentMembers<'a> {
+    pub fn new(parts: &'a NodeParts) -> Self {
+        Self { parts, inventories: BTreeMap::new() }
+    }
+
+    /// Marks those of the group with this `status` as inactive.
+    pub async fn mark(&mut self, status: &GroupStatus, led: &mut BTreeMap<ReplicaId, Progress>) {
+        for (&replica, progress) in led.iter_mut().filter(|(_, it)| it.is_active) {
+            let member = status.configuration.node_of(replica).map(|node| Member { replica, node });
+            progress.is_active = match member {
+                Some(member) => {
+                    self.is_sound(member.node) && !self.is_bypassed(status, member).await
+                }
+                None => false,
+            };
+        }
+    }
+
+    fn is_sound(&self, node: NodeId) -> bool {
+        let parts = self.parts;
+        let is_late = parts.unheard_peers().contains(&node);
+        let is_connected =
+            node == parts.node || parts.transport.contact(node) == Contact::Connected;
+        let conditions = parts.directory.fitness.conditions();
+        // Links that are all as bad stop no change.
+        let has_worse_links =
+            is_late && !conditions.own().is_cut_off || conditions.is_harder_to_call(node);
+        is_connected
+            && !conditions.is_log_stalled(node)
+            && (!has_worse_links || Mutation::HalfWorkingMembersCounted.is_on())
+    }
+
+    /// A replica on a full disk is left to the leader's test of the next voters: it may serve again once it is needed.
+    async fn is_bypassed(
+        &mut self,
+        status: &GroupStatus,
+        Member { replica, node }: Member,
+    ) -> bool {
+        let parts = self.parts;
+        let may_be_stuck = {
+            let conditions = parts.directory.fitness.conditions();
+            !conditions.keeps_up(node)
+                && !conditions.has_obstacle(node, kind_of(&status.name), Obstacle::NoSpace)
+        };
+        if node == parts.node || !may_be_stuck || Mutation::HalfWorkingMembersCounted.is_on() {
+            return false;
+        }
+        let inventory = match self.inventories.entry(node) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(survey::inventory_of(parts, node).await),
+        };
+        let held = inventory.as_ref().and_then(|it| it.replicas.get(&status.group));
+        held.is_some_and(|it| it.replica == replica && !it.serves)
+    }
+}
