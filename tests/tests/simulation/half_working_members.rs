@@ -1,0 +1,104 @@
+//! Goal: no change of members counts on a half-working replica.
+//! Method: that of [`crate::half_working`].
+
+use std::time::Duration;
+
+use polyraft::testing::harness::ledger::command;
+use polyraft::{Change, NodeId, Placement};
+use polyraft_actors::runtime::mailbox::ActorKind;
+use polyraft_core::mutation::Mutation;
+use polyraft_core::ports::Lane;
+use polyraft_tests::harness::memory_node::{simulate, wait_until};
+use tokio::time::sleep;
+
+use crate::half_working::{DEADLINE, SETTLED, clog_all, handle, propose_beside, start};
+
+/// Method: without the test of the next voters, which would hold the move too.
+#[test]
+fn a_group_does_not_shrink_onto_a_voter_whose_log_hangs() {
+    Mutation::set(Some(Mutation::NextVotersUntested));
+    simulate(async {
+        let (cluster, group) = start().await;
+        let (api, next) = (&cluster.node(1).api, [1, 2].map(NodeId::new));
+        cluster.node(2).gate.shut(ActorKind::LogWriter, true);
+        sleep(SETTLED).await;
+        let change = Change::MoveGroup { group, placement: Placement::Nodes(next.into()) };
+        api.change(change).await.expect_err("the check refuses it");
+        api.move_group(group, next).await.expect("it makes no check");
+        sleep(SETTLED).await;
+        handle(&cluster, 4).propose(command(2)).await.expect("node 3 still votes");
+        cluster.node(2).gate.shut(ActorKind::LogWriter, false);
+        let has_shrunk = || cluster.node(1).cell(group).status().configuration.voters.len() == 2;
+        wait_until("the move", DEADLINE, has_shrunk).await;
+        cluster.stop().await;
+    });
+}
+
+/// Method: the move begins with the fault, so that nobody has noticed that.
+#[test]
+fn a_group_does_not_shrink_onto_a_voter_that_has_just_stopped_taking_entries() {
+    for (is_link, is_untested) in [(false, false), (true, false), (false, true), (true, true)] {
+        Mutation::set(is_untested.then_some(Mutation::NextVotersUntested));
+        simulate(async {
+            let (cluster, group) = start().await;
+            let inject = |is_on| match is_link {
+                true => cluster.node(1).transport.clog(NodeId::new(2), Lane::Append, is_on),
+                false => cluster.node(2).gate.shut(ActorKind::LogWriter, is_on),
+            };
+            inject(true);
+            let next = [1, 2].map(NodeId::new);
+            cluster.node(1).api.move_group(group, next).await.expect("it makes no check");
+            sleep(SETTLED).await;
+            let outcome = handle(&cluster, 4).propose(command(2)).await;
+            assert_eq!(outcome.is_err(), is_untested, "node 3 must still vote: {outcome:?}");
+            inject(false);
+            let voters = || cluster.node(1).cell(group).status().configuration.voters.len();
+            wait_until("the move", DEADLINE, || voters() == 2).await;
+            cluster.stop().await;
+        });
+    }
+}
+
+#[test]
+fn a_group_does_not_shrink_onto_a_voter_that_applies_nothing() {
+    for is_counted in [false, true] {
+        Mutation::set(is_counted.then_some(Mutation::HalfWorkingMembersCounted));
+        simulate(async {
+            let (cluster, group) = start().await;
+            let voters = || cluster.node(1).cell(group).status().configuration.voters.len();
+            cluster.node(3).gate.shut(ActorKind::Applier, true);
+            handle(&cluster, 1).propose(command(2)).await.expect("a majority is sound");
+            sleep(SETTLED).await;
+            let next = [1, 3].map(NodeId::new);
+            cluster.node(1).api.move_group(group, next).await.expect("it makes no check");
+            sleep(SETTLED).await;
+            assert_eq!(voters(), if is_counted { 2 } else { 3 });
+            cluster.node(3).gate.shut(ActorKind::Applier, false);
+            wait_until("the move", DEADLINE, || voters() == 2).await;
+            cluster.stop().await;
+        });
+    }
+}
+
+#[test]
+fn a_move_hands_no_leadership_to_a_node_whose_calls_are_stuck() {
+    for is_counted in [false, true] {
+        Mutation::set(is_counted.then_some(Mutation::HalfWorkingMembersCounted));
+        simulate(async {
+            let (cluster, group) = start().await;
+            clog_all(&cluster, 3, Lane::Request, true);
+            propose_beside(&handle(&cluster, 3), 2);
+            sleep(SETTLED).await;
+            let next = [3, 4].map(NodeId::new);
+            cluster.node(1).api.move_group(group, next).await.expect("it makes no check");
+            let mut has_led = false;
+            for _ in 0..300 {
+                sleep(Duration::from_millis(100)).await;
+                has_led |= cluster.node(3).cell(group).status().leader == Some(NodeId::new(3));
+            }
+            assert_eq!(has_led, is_counted);
+            clog_all(&cluster, 3, Lane::Request, false);
+            cluster.stop().await;
+        });
+    }
+}
