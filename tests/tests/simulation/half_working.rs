@@ -201,21 +201,28 @@ pub(crate) fn clog_all(cluster: &MemoryCluster, node: u64, lane: Lane, is_on: bo
 
 #[test]
 fn one_of_two_voters_whose_calls_are_stuck_hands_over_for_good() {
-    simulate(async {
-        let (cluster, group) = start_with(4, 2).await;
-        let preferred = Some(NodeId::new(1));
-        cluster.node(1).api.set_preferred_leader(group, preferred).await.expect("all nodes run");
-        clog_all(&cluster, 1, Lane::Request, true);
-        propose_beside(&handle(&cluster, 4), 100);
-        sleep(SETTLED).await;
-        for number in 2..90 {
-            let quick = handle(&cluster, 4).with_deadline(Duration::from_secs(1));
-            quick.propose(command(number)).await.expect("node 2 leads");
-            sleep(Duration::from_secs(1)).await;
-        }
-        clog_all(&cluster, 1, Lane::Request, false);
-        cluster.stop().await;
-    });
+    for has_second_fault in [false, true] {
+        simulate(async {
+            let (cluster, group) = start_with(4, 2).await;
+            let (api, preferred) = (&cluster.node(1).api, Some(NodeId::new(1)));
+            api.set_preferred_leader(group, preferred).await.expect("all nodes run");
+            let clog = |is_on| {
+                clog_all(&cluster, 1, Lane::Request, is_on);
+                let successor = &cluster.node(2).transport;
+                successor.clog(NodeId::new(3), Lane::Request, is_on && has_second_fault);
+            };
+            clog(true);
+            propose_beside(&handle(&cluster, 4), 100);
+            sleep(SETTLED).await;
+            for number in 2..90 {
+                let quick = handle(&cluster, 4).with_deadline(Duration::from_secs(1));
+                quick.propose(command(number)).await.expect("node 2 leads");
+                sleep(Duration::from_secs(1)).await;
+            }
+            clog(false);
+            cluster.stop().await;
+        });
+    }
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! A link is *broken* if its heartbeats do not pass in time although both nodes run. It is *slow* if they still come, and its
 //! [probes](super::probes) fail.
 //!
-//! Promise: a slow link moves a leader only if that has no quorum without it, and another voter has, or is the only one that others can call.
+//! Promise: a slow link moves a leader only if that has no quorum without it, and another voter has, or can be called by more nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -300,10 +300,11 @@ impl Conditions {
         self.links.slow_spells.contains_key(&link(one, other))
     }
 
-    /// Whether only `node` of the two has had a slow link to a third node of late.
+    /// Whether `node` has had slow links to more third nodes of late `than` the other one.
     pub(super) fn has_slower_links(&self, node: NodeId, than: NodeId) -> bool {
         let thirds = || self.peers.keys().filter(|it| ![node, than].contains(it));
-        thirds().any(|it| self.was_slow(node, *it)) && !thirds().any(|it| self.was_slow(than, *it))
+        let count = |end| thirds().filter(|third| self.was_slow(end, **third)).count();
+        count(node) > count(than)
     }
 
     /// Whether this node's calls to `node` are stuck, and the cause is there.
@@ -311,7 +312,7 @@ impl Conditions {
         self.are_calls_stuck(self.node, node) && self.has_slower_links(node, self.node)
     }
 
-    /// Whether this leader should transfer to `node`, since calls of other nodes are stuck only here. Its quorum needs a slow link,
+    /// Whether this leader should transfer to `node`, which more of the other nodes can call. Its quorum needs a slow link,
     /// but entries still pass. So this works where the others could elect nobody without its vote, as in a group of two.
     pub(super) fn is_easier_to_call(&self, node: NodeId, voters: &[NodeId]) -> bool {
         let stops_calls = |peer: &NodeId| {
@@ -320,8 +321,6 @@ impl Conditions {
         };
         self.peers.keys().filter(|peer| **peer != node).any(stops_calls)
             && self.has_slower_links(self.node, node)
-            // No survey passes, which would tell whether its replica serves.
-            && self.keeps_up(node)
             && !self.is_lane_slow(self.node, node, Lane::Append)
             && !self.has_quorum(self.node, voters, |voter| self.is_slow(self.node, voter))
     }

@@ -81,6 +81,7 @@ fn state_of(keyspace: &KeyspaceReport, group: Option<&GroupView>) -> &'static st
     match group {
         Some(group) if group.outage.is_some() => "no-writes",
         Some(group) if group.needs_witness => "degraded",
+        Some(group) if group.is_unseen => "hidden",
         Some(group) if !group.has_quorum => "no-quorum",
         _ if !keyspace.is_settled => "changing",
         Some(group) if group.lacks_replicas => "degraded",
@@ -224,6 +225,16 @@ cluster version 2
         }
         assert!(nodes.contains("the registry has no quorum") && keyspaces.contains("no-quorum"));
         assert!(nodes.ends_with("data back:\n  the registry\n  keyspace \"app\"\n"), "{nodes}");
+    }
+
+    #[test]
+    fn a_keyspace_behind_a_faulty_link_may_have_its_quorum() {
+        let mut view = ClusterView::of_three();
+        view.stop(2);
+        view.stop(3);
+        view.health_mut().keyspaces.values_mut().for_each(|group| group.is_unseen = true);
+        let text = keyspaces(&view);
+        assert!(text.contains(" hidden ") && !text.contains("no-quorum"), "{text}");
     }
 
     #[test]
