@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 """Three nodes, each in a control group of 512 MiB, under producers at full speed and etcd's large reads at once.
 
+Before that, watchers of the first node stop reading, and get more events than it has memory. They stay connected.
 No node may be killed, and both kinds of clients must be served. The nodes take their memory from the control group.
 Needs root.
 """
@@ -11,9 +12,11 @@ import argparse
 import base64
 import json
 import os
+import socket
 import time
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 
 from checks.rig import use_python_clients
@@ -24,6 +27,7 @@ from script import MIB, anonymous_bytes, flags, mebibytes, run, say
 LIMIT_BYTES = 512 * MIB
 KEYS, VALUE_BYTES = 256, 64 << 10
 PRODUCERS, READERS_PER_NODE = 2, 3
+DEAF_WATCHERS, EVENTS_EACH, EVENT_BYTES = 32, 40, 512 << 10
 
 
 def etcd(node: Node, path: str, **fields: bytes) -> int:
@@ -42,6 +46,19 @@ def read_all_keys(node: Node, until: float) -> int:
         except OSError:
             time.sleep(0.5)
     return answers
+
+
+def stall_watcher(node: Node, key: bytes) -> socket.socket:
+    """Watches a key, writes it again and again, and reads none of the events."""
+    host, port = node.etcd.split(":")
+    watcher = socket.create_connection((host, int(port)), timeout=60)
+    body = json.dumps({"create_request": {"key": base64.b64encode(key).decode()}})
+    watcher.sendall(f"POST /v3/watch HTTP/1.1\r\nHost: {host}\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode())
+    with watcher.makefile("rb") as lines:
+        require(any(b'"created":true' in line for line in lines), "the watch was not created")
+    for _ in range(EVENTS_EACH):
+        etcd(node, "put", key=key, value=bytes(EVENT_BYTES))
+    return watcher
 
 
 def produce(cluster: Cluster, partitions: int, until: float) -> int:
@@ -75,11 +92,13 @@ def check(options: argparse.Namespace, scratch: Path) -> None:
     partitions, seconds = (200, 15) if options.small else (1_000, 60)
     cluster = Cluster(options.binary, scratch, base_port=options.base_port)
     with limited(cluster, "memory", {"memory.limit_in_bytes": LIMIT_BYTES}, {"memory.max": LIMIT_BYTES}):
-        with cluster, ThreadPoolExecutor(32) as pool:
+        with cluster, ThreadPoolExecutor(32) as pool, ExitStack() as watchers:
             cluster.cli("topic", "create", "t", "--kind", "kafka", "--partitions", partitions)
             cluster.wait_healthy()
             for key in range(KEYS):
                 etcd(cluster.nodes[0], "put", key=b"k%d" % key, value=os.urandom(VALUE_BYTES))
+            for key in range(DEAF_WATCHERS):
+                watchers.enter_context(stall_watcher(cluster.nodes[0], b"w%d" % key))
             until = time.monotonic() + seconds
             producers = [pool.submit(produce, cluster, partitions, until) for _ in range(PRODUCERS)]
             readers = [pool.submit(read_all_keys, node, until) for node in cluster.nodes * READERS_PER_NODE]

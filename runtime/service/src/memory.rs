@@ -1,7 +1,7 @@
 //! Memory: the parts of a node's memory that its services may hold.
 //!
 //! ```text
-//! the runtime: entries 1/8, write buffers 1/8     Kafka: 1/32 and 3 × 1/16     etcd's answers: see `for_answers`
+//! the runtime: entries 1/8, write buffers 1/8     Kafka: 1/32 and 3 × 1/16     etcd: 2 × 1/16, and `for_answers`
 //! ```
 //!
 //! The rest is for groups, connections, and the allocator. Each part also has a largest size of its own.

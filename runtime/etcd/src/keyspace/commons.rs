@@ -12,6 +12,7 @@ use super::deletion_room::{self, Growth};
 use super::page_counts::PageCounts;
 use super::spaces::Spaces;
 use crate::auth::token_uses::TokenUses;
+use crate::limits::event_memory::{self, EventMemory};
 use crate::limits::room::Memory;
 use crate::limits::shares::Shares;
 use crate::limits::{Bounds, Limit, limits_in, line_room, refusals};
@@ -33,6 +34,7 @@ pub(crate) struct Commons {
     pub bounds: Bounds,
     pub tokens: TokenUses,
     pub memory: Arc<Memory>,
+    pub event_memory: EventMemory,
     pub defragmentations: Shares,
     /// Deletions that need much of the room on the disk.
     pub deletions: Shares,
@@ -69,18 +71,21 @@ impl Commons {
         REQUEST_LIMITS.into_iter().for_each(|limit| refusals(limit).increment(0));
         let half = half_of_the_cores();
         let memory = Arc::new(Memory::new(bounds.answer_bytes_max, memory::for_answers(&node)));
+        let event_memory = EventMemory::new(memory::part(&node, 16, event_memory::BYTES_MAX));
+        let json_lines = line_room::shares(memory::part(&node, 16, line_room::NODE_BYTES_MAX));
         Arc::new(Self {
             node,
             version: AtomicU32::new(0),
             bounds,
             tokens: TokenUses::new(bounds.token_lifetime),
             memory,
+            event_memory,
             defragmentations: Shares::new(Limit::Disk, "defragmentations", (1, 1), 16),
             deletions: Shares::new(Limit::Disk, "large deletions", deletion_room::UNITS, 4_096),
             tight_deletions: Shares::new(Limit::Disk, "waiting deletions", (1, 32), 4_096),
             additions: Shares::new(Limit::Disk, "waiting writes", (1, 1), 65_536),
             remote_additions: Shares::new(Limit::Disk, "waiting writes", (1, 1 << 20), 65_536),
-            json_lines: line_room::shares(),
+            json_lines,
             passwords: Shares::new(Limit::Passwords, "password checks", (half, 2 * half), 4_096),
             // The workers take keyspaces in turn, so the node needs no limit of its own.
             reads: Shares::new(Limit::Reads, "large reads", (1, 1 << 20), 4_096),

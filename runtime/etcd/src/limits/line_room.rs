@@ -14,14 +14,17 @@ use super::Limit;
 use super::room::SMALL_BYTES;
 use super::shares::{Shares, Turn};
 
-/// KiB of encoded messages at once, for a keyspace and for all. A larger message takes its keyspace's whole share.
-const KIB_MAX: (usize, usize) = (32 << 10, 256 << 10);
+/// KiB of encoded messages at once, for a keyspace. A larger message takes that whole share.
+const KEYSPACE_KIB: usize = 32 << 10;
+/// Their bytes on a node without a limit on its memory.
+pub(crate) const NODE_BYTES_MAX: usize = 256 << 20;
 /// Longest that a message waits for them.
 const WAIT_MAX: Duration = Duration::from_secs(120);
 
-/// Those of one node.
-pub(crate) fn shares() -> Arc<Shares> {
-    Arc::new(Shares::new(Limit::Memory, "large JSON messages", KIB_MAX, usize::MAX))
+/// Those of a node with `node_bytes` for them. One keyspace never takes all.
+pub(crate) fn shares(node_bytes: usize) -> Arc<Shares> {
+    let kib = (KEYSPACE_KIB, (node_bytes >> 10).max(KEYSPACE_KIB * 3 / 2));
+    Arc::new(Shares::new(Limit::Memory, "large JSON messages", kib, usize::MAX))
 }
 
 /// One keyspace's part.
@@ -57,7 +60,7 @@ impl LineRoom {
         if bytes as u64 <= SMALL_BYTES {
             return line.await;
         }
-        let kib = bytes.div_ceil(1 << 10).min(KIB_MAX.0) as u32;
+        let kib = bytes.div_ceil(1 << 10).min(KEYSPACE_KIB) as u32;
         let turn = self.shares.turn_within(self.keyspace, (kib, WAIT_MAX), || {
             format!(
                 "polyraft: other JSON streams have not read their large messages for {WAIT_MAX:?}"
@@ -73,7 +76,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_unsent_line_holds_up_only_large_lines_of_its_keyspace() {
-        let shares = shares();
+        let shares = shares(0);
         let [a, b] = [1, 2].map(|id| LineRoom::new(shares.clone(), GroupId::new(id)));
         let line = || async { Ok(Bytes::from("line")) };
         let unsent = a.charge(usize::MAX, line()).await.unwrap();

@@ -1,5 +1,6 @@
 //! Limits: what the keyspaces of a node may take of it, and the refusals that name them.
 
+pub(crate) mod event_memory;
 pub(crate) mod line_room;
 pub(crate) mod room;
 pub(crate) mod shares;

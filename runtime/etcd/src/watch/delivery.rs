@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use super::interest::Interest;
 use super::notice::Notice;
+use crate::limits::event_memory::CountedEvent;
 use crate::messages::mvccpb::Event;
 
 /// One event for one watcher.
@@ -15,16 +16,17 @@ pub(super) struct Pick {
     watch: i64,
     previous: bool,
     may_be_cut: bool,
-    event: Arc<Event>,
+    event: Arc<CountedEvent>,
 }
 
 impl Pick {
-    pub fn new(watch: i64, interest: &Interest, event: Arc<Event>) -> Self {
+    pub fn new(watch: i64, interest: &Interest, event: Arc<CountedEvent>) -> Self {
         Self { watch, previous: interest.previous, may_be_cut: interest.may_be_cut, event }
     }
 
     fn into_event(self) -> Event {
-        let mut event = Arc::unwrap_or_clone(self.event);
+        let mut event = Arc::try_unwrap(self.event)
+            .map_or_else(|shared| shared.event.clone(), |last| last.event);
         event.prev_kv.take_if(|_| !self.previous);
         event
     }
@@ -45,7 +47,7 @@ impl Delivery {
 
     /// The events that are left, once for each watcher that gets them.
     pub fn events(&self) -> impl Iterator<Item = &Event> {
-        self.picks.iter().map(|pick| &*pick.event)
+        self.picks.iter().map(|pick| &pick.event.event)
     }
 }
 

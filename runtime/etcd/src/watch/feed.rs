@@ -9,7 +9,7 @@
 //! when there is a further entry. Without watchers nothing runs.
 //!
 //! Promise: a watcher gets every event that it wants from its first revision on, once and in order, those of one
-//! transaction together. One that is slow costs its own queue, and nobody else's time.
+//! transaction together. One that is slow costs nobody else's time, and no memory that one which keeps up would need.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -24,6 +24,7 @@ use super::interest::{Index, Interest};
 use super::notice::Notice;
 use super::outbox::Outbox;
 use super::past::{Found, Past, asked};
+use crate::limits::event_memory::EventMemory;
 use crate::limits::room::{Memory, Room};
 use crate::messages::keyspace::{Events, History, Slice};
 use crate::messages::mvccpb::Event;
@@ -65,6 +66,7 @@ struct Table {
     want_previous: usize,
     /// How long the next events may gather.
     gather: Duration,
+    event_memory: EventMemory,
 }
 
 struct Watcher {
@@ -116,12 +118,13 @@ impl Table {
     }
 
     /// Hands out the events up to `upto`, or the first transactions of them, to watchers that are up to date, all of a stream
-    /// at once. Returns those that did not get theirs: their queue is full, they want previous values that the events lack,
+    /// at once. Returns those that did not get theirs: their queue or the node's memory is full, they want previous values that the events lack,
     /// or one transaction has too many events for too many of them.
     fn hand_out(&mut self, events: Vec<Event>, upto: i64, has_previous: bool) -> BTreeSet<u64> {
         let (mut streams, mut late) = (BTreeMap::new(), BTreeSet::new());
         let (mut revision, mut last, mut picked) = (upto, 0, 0);
-        for event in events.into_iter().map(Arc::new) {
+        for counted in events.into_iter().map(|event| self.event_memory.count(event)) {
+            let event = &counted.event;
             let Some(kv) = &event.kv else { continue };
             if picked > PICKS_MAX && kv.mod_revision > last {
                 revision = last;
@@ -137,10 +140,10 @@ impl Table {
                 picked += 1;
                 if interest.previous && !has_previous {
                     late.insert(id);
-                } else if kv.mod_revision >= *next && interest.wants(&event) {
+                } else if kv.mod_revision >= *next && interest.wants(event) {
                     let (_, ids, picks) = streams.entry(to.id()).or_insert((to, vec![], vec![]));
                     ids.push(id);
-                    picks.push(Pick::new(*watch, interest, event.clone()));
+                    picks.push(Pick::new(*watch, interest, counted.clone()));
                 }
             }
         }
@@ -149,7 +152,8 @@ impl Table {
         self.gather = Duration::from_millis(streams.len() as u64 / STREAMS_PER_MS).min(GATHER_MAX);
         let mut handed = 0;
         for (to, ids, picks) in streams.into_values() {
-            match to.try_deliver(Delivery::new(picks, revision)) {
+            let has_memory = to.backlog() <= self.event_memory.backlog_max();
+            match has_memory && to.try_deliver(Delivery::new(picks, revision)) {
                 true => handed += ids.len(),
                 false => late.extend(ids),
             }
@@ -161,8 +165,14 @@ impl Table {
 
 impl Feed {
     /// Of a keyspace's group. Nothing runs before somebody watches.
-    pub fn new(group: GroupHandle, node: u64, memory: Arc<Memory>) -> Arc<Self> {
-        let (past, table) = (Past::new(group.clone()), Mutex::default());
+    pub fn new(
+        group: GroupHandle,
+        node: u64,
+        memory: Arc<Memory>,
+        event_memory: EventMemory,
+    ) -> Arc<Self> {
+        let past = Past::new(group.clone());
+        let table = Mutex::new(Table { event_memory, ..Table::default() });
         Arc::new(Self { group, node, table, past, memory })
     }
 
@@ -425,6 +435,29 @@ mod tests {
                 panic!("no events")
             };
             assert_eq!((watch, events), (expected, vec![put(1), put(2)]));
+        }
+    }
+
+    /// Method: the memory holds three events. Of ten streams, only the last one's client reads.
+    #[tokio::test]
+    async fn only_slow_streams_fall_behind_when_the_memory_for_events_runs_short() {
+        let event_memory = EventMemory::new(3 << 20);
+        let mut table = Table { event_memory: event_memory.clone(), ..Table::default() };
+        let mut clients = Vec::new();
+        for (to, notices) in std::iter::repeat_with(|| outbox(64)).take(10) {
+            let interest = Interest::in_key("a".into());
+            table.insert(Watcher { watch: 0, interest, next: 1, to, catching_up: None });
+            clients.push(notices);
+        }
+        for (mod_revision, late) in [(1, 0), (2, 0), (3, 9), (4, 9)] {
+            let value = vec![0; 1_000_000].into();
+            let kv = KeyValue { key: "a".into(), value, mod_revision, ..KeyValue::default() };
+            let events = vec![Event { kv: Some(kv), ..Event::default() }];
+            assert_eq!(table.hand_out(events, mod_revision, true).len(), late);
+            assert!(matches!(clients[9].recv().await, Some(Notice::Events { .. })));
+            let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+            assert!(clients[9].poll_recv(&mut context).is_pending());
+            assert!(event_memory.backlog_max() > 1_000_000);
         }
     }
 

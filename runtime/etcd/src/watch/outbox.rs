@@ -4,18 +4,19 @@
 //! feed, stream ─Notice→ [outbox] ─→ responses
 //! ```
 //!
-//! Promise: events of [`BYTES_MAX`] bytes wait at most, or those of one read if they are more. One more read may be on its way.
+//! Promise: events of [`BYTES_MAX`] bytes wait at most, or those of one read if they are more.
 
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use super::delivery::Delivery;
 use super::notice::Notice;
-use crate::messages::mvccpb::{Event, KeyValue};
+use crate::limits::event_memory::bytes_of;
+use crate::limits::room::SMALL_BYTES;
 
 /// Bytes of events that wait for a client; beyond that its watchers fall behind and catch up.
 const BYTES_MAX: usize = 16 << 20;
@@ -45,6 +46,8 @@ enum Waiting {
     /// With what is kept until the client has read it.
     Holding(Notice, Held),
     Delivery(Delivery),
+    /// Answered once the client has taken all before it.
+    Mark(oneshot::Sender<()>),
 }
 
 type Held = Box<dyn Send + Sync>;
@@ -98,9 +101,20 @@ impl Outbox {
         self.notices.send((waiting, room)).await.is_ok()
     }
 
-    /// Waits until no other watcher of this client holds what it has read and the client has not.
+    /// The bytes of the events that wait.
+    pub fn backlog(&self) -> usize {
+        BYTES_MAX - self.room.available_permits()
+    }
+
+    /// Waits until the client has taken its backlog, and what its other watchers have read. Nothing is read for one that has stalled.
     pub async fn read_alone(&self) -> Option<OwnedSemaphorePermit> {
-        self.reading.clone().acquire_owned().await.ok()
+        let alone = self.reading.clone().acquire_owned().await.ok();
+        if self.backlog() > SMALL_BYTES as usize {
+            let (mark, reached) = oneshot::channel();
+            self.put(Waiting::Mark(mark)).await;
+            reached.await.ok()?;
+        }
+        alone
     }
 
     /// Resolves once the client has gone.
@@ -130,6 +144,7 @@ impl Notices {
                     self.held = Some(held);
                     return Poll::Ready(Some(notice));
                 }
+                Some((Waiting::Mark(reached), _)) => _ = reached.send(()),
                 None => return Poll::Ready(None),
             }
         }
@@ -138,16 +153,11 @@ impl Notices {
 
 /// The room that its events take: all of it at most.
 fn room_of(waiting: &Waiting) -> u32 {
-    let of_pair = |kv: &KeyValue| kv.key.len() + kv.value.len();
-    let of_event = |event: &Event| {
-        let pairs = event.kv.iter().chain(&event.prev_kv);
-        size_of::<Event>() + pairs.map(of_pair).sum::<usize>()
-    };
     let bytes = match waiting {
-        Waiting::Delivery(delivery) => delivery.events().map(of_event).sum(),
-        Waiting::Notice(Notice::Events { events, .. }) => events.iter().map(of_event).sum(),
+        Waiting::Delivery(delivery) => delivery.events().map(bytes_of).sum(),
+        Waiting::Notice(Notice::Events { events, .. }) => events.iter().map(bytes_of).sum(),
         // One at a time, which is charged elsewhere if it is large.
-        Waiting::Notice(_) | Waiting::Holding(..) => 0,
+        Waiting::Notice(_) | Waiting::Holding(..) | Waiting::Mark(_) => 0,
     };
     BYTES_MAX.min(bytes) as u32
 }
@@ -155,11 +165,22 @@ fn room_of(waiting: &Waiting) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::messages::mvccpb::{Event, KeyValue};
 
     fn events(bytes: usize) -> Notice {
         let kv = KeyValue { value: vec![0; bytes].into(), ..KeyValue::default() };
         let events = vec![Event { kv: Some(kv), ..Event::default() }];
         Notice::Events { watch: 0, events, revision: 1, may_be_cut: false }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_watcher_catches_up_only_behind_the_backlog() {
+        let (outbox, mut notices) = outbox(64);
+        let patience = std::time::Duration::from_secs(1);
+        assert!(outbox.try_send(events(1 << 20)));
+        assert!(tokio::time::timeout(patience, outbox.read_alone()).await.is_err());
+        tokio::spawn(async move { while notices.recv().await.is_some() {} });
+        assert!(tokio::time::timeout(patience, outbox.read_alone()).await.unwrap().is_some());
     }
 
     /// Goal: a client that reads nothing costs bounded memory, and gets everything in the end. Method: places for
