@@ -33,7 +33,7 @@ use polyraft_core::proposals::priority::Priority;
 use polyraft_core::status::{Role, initial_status};
 use polyraft_core::wire::registry_wire::{RegistryBody, RegistryFrame};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::control::survey;
 use crate::directory::GroupCell;
@@ -110,10 +110,14 @@ async fn call_holder(
         )
     );
     if !is_help {
-        let mut calls = parts.slots.cluster.registry_calls.lock();
-        calls.turn = calls.turn.wrapping_add(1);
+        prefer_next_holder(parts);
     }
     answer.ok_or_else(|| format!("node {holder} does not answer"))
+}
+
+fn prefer_next_holder(parts: &NodeParts) {
+    let mut calls = parts.slots.cluster.registry_calls.lock();
+    calls.turn = calls.turn.wrapping_add(1);
 }
 
 /// Whether this node has groups, or had some.
@@ -248,7 +252,31 @@ async fn wait(answer: oneshot::Receiver<Result<Bytes, ReadError>>) -> Option<Byt
 async fn read(parts: &NodeParts, position: Position) -> Result<Bytes, String> {
     let here = read_here(parts, position.encode()).await;
     let Some(holder) = holder(parts).filter(|_| here.is_err()) else { return here };
-    read_of(parts, holder, position).await
+    // The first question stays open, since its answer may only be slow.
+    tokio::select! {
+        biased;
+        page = read_of(parts, holder, position.clone()) => page,
+        page = read_again(parts, position), if !Mutation::RegistryAskedOnce.is_on() => Ok(page),
+    }
+}
+
+/// Asks the other holders in turn, until one gives the page. A node that starts, dies or hangs drops a question in silence.
+async fn read_again(parts: &NodeParts, position: Position) -> Bytes {
+    let is_connected = |node: &NodeId| parts.transport.contact(*node) == Contact::Connected;
+    let mut wait = parts.election_timeout();
+    let mut due = Instant::now() + wait;
+    loop {
+        sleep_until(due).await;
+        due = Instant::now() + parts.election_timeout();
+        prefer_next_holder(parts);
+        let Some(holder) = holder(parts).filter(is_connected) else { continue };
+        match call(parts, holder, RegistryBody::Follow(position.clone()), wait).await {
+            Some(RegistryBody::State(Ok(page))) => return page,
+            Some(_) => {}
+            // A page may be under way on a narrow link, and more copies would only delay it.
+            None => wait = ANSWER_MAX.min(2 * wait),
+        }
+    }
 }
 
 /// Reads every row of this node's replica, which checks them on the way.

@@ -143,6 +143,22 @@ pub enum Mutation {
     NextVotersUntested,
     /// A change of members counts on a replica that applies nothing, or is behind a faulty link.
     HalfWorkingMembersCounted,
+    /// The verdict on every group is that it serves.
+    OutagesUnreported,
+    /// Each group keeps a long log for an absent member, however many others do.
+    LogBudgetIgnored,
+    /// A node forgets at its start that the cluster has removed it.
+    OwnRemovalForgotten,
+    /// A group's only voter serves after a start although its node has met no peer.
+    LoneStartServes,
+    /// A read of the registry waits for the first node that it has asked.
+    RegistryAskedOnce,
+    /// Queries for entries that may never come share their limit with all other reads.
+    LongPollsCounted,
+    /// A feed leaves a query behind with each cancelled call.
+    FeedAsksAgain,
+    /// The answer to the second copy of a forward counts, although the first one's is under way.
+    ResendLosesAnswer,
 }
 
 thread_local! {

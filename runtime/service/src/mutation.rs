@@ -13,8 +13,12 @@ pub enum Mutation {
     RefusedBatchOvertaken,
     /// A node that knows no leader keeps its clients.
     NoRedirect,
-    /// Kafka: a node's copy of the users counts however old it is.
+    /// A node's copy of the users counts however old it is.
     UsersNeverAge,
+    /// Kafka: a half-sent request keeps memory that others wait for.
+    StalledSendersKept,
+    /// Kafka: an unknown producer may begin with any batch.
+    FirstBatchOvertaken,
     /// Kafka: a batch that is sent again is appended again.
     DuplicatesAppended,
     /// Kafka: a batch gets its node's time, whatever those before it have.
