@@ -35,6 +35,7 @@ use polyraft_core::entry::LogEntry;
 use polyraft_core::error::{ProposeError, ReadError};
 use polyraft_core::failpoint::{self, Step};
 use polyraft_core::ids::{GroupId, Incarnation, LogIndex, NodeId};
+use polyraft_core::mutation::Mutation;
 use polyraft_core::ports::{LogReader, StorageError};
 use polyraft_core::prefetch;
 use polyraft_core::proposals::pending::Undecided;
@@ -111,6 +112,8 @@ pub struct GroupPorts {
     pub directory: Arc<Directory>,
     /// How much of the log is kept.
     pub log_share: LogShare,
+    /// Counts the log towards [`LogShare::bytes`].
+    pub(crate) log_budget: Charge,
     /// Counts the entries in memory.
     pub memory: Charge,
     /// Where the group is published.
@@ -330,7 +333,13 @@ impl Group {
             let (share, groups) = (self.ports.log_share, self.ports.directory.groups_len());
             // The receiver of an export needs every entry since it began.
             let exporting = self.ports.directory.exporting.len_with(&self.ports.cell);
-            self.replica.keep_for_members(share.of_one_group(exporting.unwrap_or(groups)));
+            let sharing = exporting.unwrap_or(groups);
+            let must_shrink =
+                self.ports.log_budget.is_exceeded() && !Mutation::LogBudgetIgnored.is_on();
+            self.replica.keep_for_members(match must_shrink {
+                true => share.beyond_budget(sharing, self.replica.log_bytes()),
+                false => share.of_one_group(sharing),
+            });
             self.replica.keep_for_catch_up(share.catch_up_of_one_group(groups));
         }
     }
@@ -499,6 +508,7 @@ impl TakesTurns for Group {
         }
         let share = self.ports.memory.hold(self.replica.bytes_in_memory());
         self.replica.hold_within(share, self.ports.memory.has_spare());
+        self.ports.log_budget.hold(self.replica.log_bytes() as usize);
         self.shrink_once_quiesced();
         // Any acknowledgement may release a held answer.
         Some(if self.leading.held.is_empty() {

@@ -42,6 +42,7 @@ use crate::disk::state_flusher::StateFlusher;
 use crate::link::peer_link::PeerLink;
 use crate::messages::disk::CreateGroup;
 use crate::messages::group::{FlushTick, FlusherReplaced, LogWriterReplaced};
+use crate::messages::reconciler::CheckAlive;
 use crate::messages::supervisor::{
     BootstrapDue, GroupStored, InstallGroup, RemoveGroup, StorageFailed, Supervise,
 };
@@ -642,6 +643,14 @@ impl Drop for Supervisor {
 }
 
 crate::runtime::guard::killable!(Supervisor);
+
+impl Handler<CheckAlive> for Supervisor {
+    type Result = ();
+
+    fn handle(&mut self, CheckAlive(reply): CheckAlive, _: &mut Self::Context) {
+        let _ = reply.send(());
+    }
+}
 
 impl Handler<Supervise> for Supervisor {
     type Result = ();

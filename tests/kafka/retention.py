@@ -10,6 +10,8 @@ retention.ms (`-time`) or DeleteRecords (`-delete`) makes room, and producers go
 
 `one-*`: records fill only one replica's disk, and producers go on. Its node takes none after a restart either. The
 partition is whole again after DeleteRecords (`-delete`), or once the balancer has moved that replica to a fourth node (`-move`).
+
+`absent`: one node is stopped, and many partitions take more records than the other disks hold. None is refused, and the node catches up.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ import argparse
 import random
 import time
 from collections import Counter
+from functools import partial
 from pathlib import Path
 
 import script
@@ -26,14 +29,14 @@ from disk import Disk, enter_own_mounts, on_disks
 from raw_client import EARLIEST, NONE, NOT_LEADER_OR_FOLLOWER, REQUEST_TIMED_OUT, STORAGE_ERROR, Client, batch, whole_batches
 from script import MIB, mebibytes, say
 
-CASES = ["size", "full-time", "full-delete", "foreign-time", "foreign-delete", "one-delete", "one-move"]
+CASES = ["size", "full-time", "full-delete", "foreign-time", "foreign-delete", "one-delete", "one-move", "absent"]
 TOPIC = "retained"
 RECORDS_PER_BATCH = 16
 # The time that a file may outlive its limit: until the next sweep, and the flush after that.
 DELAY_MAX_S = 15
 # A node with a full disk knows by then which of its replicas may catch up.
 RESTARTED_S = 10
-DISK_BYTES = {"size": 1200 * MIB, "full": 320 * MIB, "foreign": 512 * MIB, "one": 2048 * MIB}
+DISK_BYTES = {"size": 1200 * MIB, "full": 320 * MIB, "foreign": 512 * MIB, "one": 2048 * MIB, "absent": 640 * MIB}
 
 
 class Writer:
@@ -101,6 +104,8 @@ def check(options: argparse.Namespace, folder: Path) -> None:
         with on_disks(cluster, DISK_BYTES[case.split("-")[0]]) as disks:
             if case == "size":
                 keep_size(cluster, options.small)
+            elif case == "absent":
+                write_without_one(cluster, disks)
             elif case.startswith("one"):
                 fill_one(cluster, disks, case)
             else:
@@ -184,6 +189,32 @@ def fill_one(cluster: Cluster, disks: dict[int, Disk], case: str) -> None:
     wait_for("the full node to delete its files", lambda: script.disk_bytes(full.records_dir) <= 24 * MIB, 180, 0.5)
     cluster.wait_healthy()
     say(f"  the partition is whole after {time.monotonic() - began:.0f} s, with {len(writer.read_back())} records")
+
+
+def write_without_one(cluster: Cluster, disks: dict[int, Disk]) -> None:
+    partitions, rounds = 48, 60
+    client = Client(cluster.bootstrap)
+    client.create_topic(TOPIC, partitions, {"retention.bytes": MIB // 2, "segment.bytes": MIB})
+    cluster.wait_healthy()
+    absent = cluster.nodes[-1]
+    absent.stop()
+    records, free_min = batch([random.randbytes(256 << 10)]), DISK_BYTES["absent"]
+
+    def is_taken(partition: int) -> bool:
+        client.leaders(TOPIC)
+        [(error, _)] = client.produce(TOPIC, [partition], records)
+        require(error != STORAGE_ERROR, f"records are refused; free: {mebibytes(disk.free_bytes() for disk in disks.values())}")
+        return error == NONE
+
+    for _ in range(rounds):
+        for partition in range(partitions):
+            wait_for("a write without one node", partial(is_taken, partition), 30)
+        free_min = min(free_min, *(disk.free_bytes() for disk in disks.values()))
+        # Retention must keep up.
+        time.sleep(1)
+    say(f"  {mebibytes([rounds * partitions * len(records)])} were taken; least free: {mebibytes([free_min])}")
+    absent.start()
+    cluster.wait_healthy()
 
 
 def consume(writer: Writer) -> range:

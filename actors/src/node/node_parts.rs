@@ -45,6 +45,7 @@ use crate::disk::state_flusher::{StateFlusher, StateFlusherConfig};
 use crate::group::log_share::LogShare;
 use crate::messages::disk::Appends;
 use crate::messages::group::ApplyFailed;
+use crate::messages::reconciler::CheckAlive;
 use crate::messages::store_kind::{StoreKind, note_damage};
 use crate::messages::supervisor::{
     GroupFailed, GroupRefused, GroupStored, InstallGroup, RemoveGroup, ReplicaStale, StorageFailed,
@@ -69,7 +70,7 @@ use crate::timer::watchdog::{ArbiterStalls, Watchdog};
 
 mailbox! {
     /// The mailbox of the supervisor.
-    SupervisorMailbox: CreateAndStart, Down, GroupStored, InstallGroup, Kill, Supervise, RemoveGroup, Stall
+    SupervisorMailbox: CheckAlive, CreateAndStart, Down, GroupStored, InstallGroup, Kill, Supervise, RemoveGroup, Stall
 }
 
 mailbox! {
@@ -239,6 +240,7 @@ pub struct Slots {
     pub(crate) transfers: Transfers,
     pub(crate) entries: Arc<MemoryBudget>,
     pub(crate) write_buffers: Arc<MemoryBudget>,
+    pub(crate) logs: Arc<MemoryBudget>,
 }
 
 impl NodeParts {

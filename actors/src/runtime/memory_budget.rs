@@ -1,4 +1,4 @@
-//! Memory budget: bytes that all groups of a node hold together, for one purpose.
+//! Memory budget: bytes that all groups of a node hold together, for one purpose. Their logs on disk are counted in the same way.
 //!
 //! Promise: while they are within the budget, each group has its usual limits. Beyond it, each is held to an even share.
 
@@ -38,10 +38,15 @@ impl Charge {
         if bytes.abs_diff(self.bytes) >= STEP_BYTES {
             total.fetch_add(bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes)), Relaxed);
         }
-        match total.load(Relaxed) > self.bytes_max {
+        match self.is_exceeded() {
             true => (self.bytes_max / holders.load(Relaxed)).max(1),
             false => usize::MAX,
         }
+    }
+
+    /// Whether all groups together hold more than the budget.
+    pub fn is_exceeded(&self) -> bool {
+        self.budget.bytes.load(Relaxed) > self.bytes_max
     }
 
     /// Whether more than half of the budget is free. Only then should a group keep what it can read again: it may fall idle,

@@ -439,6 +439,7 @@ impl GroupStart {
             desk: addrs.desk.clone(),
             directory: parts.directory.clone(),
             log_share: parts.settings.log_share,
+            log_budget: parts.slots.logs.charge(parts.settings.log_share.bytes as usize),
             memory: parts.slots.entries.charge(parts.settings.memory_bytes / 8),
             cell: self.cell.clone(),
             leader_changed: addrs.batcher.recipient(),

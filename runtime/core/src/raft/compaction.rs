@@ -34,6 +34,8 @@ pub struct Retention {
 const MARKS_PER_CAP: u64 = 16;
 /// A share may be a few entries only, and each mark leads to a compaction.
 const MARKS_PER_SHARE: u64 = 2;
+/// Older entries that one known entry stands for at most, where other logs are cut for the result. It may be unusually large.
+const ESTIMATED_PER_KNOWN: u64 = 16;
 
 /// The bounds of one log's compaction; both only grow.
 #[derive(Debug)]
@@ -114,6 +116,25 @@ impl Compaction {
         }
     }
 
+    /// The charged bytes of the log behind `compacted`, with an estimate for the entries from before the start.
+    pub fn bytes(&self, compacted: LogIndex, last: LogIndex) -> u64 {
+        let of_older = |(older, mean): (LogIndex, u64)| {
+            (older.distance_from(compacted) * mean).min(ESTIMATED_PER_KNOWN * self.end_bytes)
+        };
+        self.end_bytes.saturating_sub(self.start_bytes)
+            + self.older_entries(compacted, last).map_or(0, of_older)
+    }
+
+    /// The last entry whose bytes are unknown, and the mean bytes of those behind it.
+    fn older_entries(&self, compacted: LogIndex, last: LogIndex) -> Option<(LogIndex, u64)> {
+        let older = self.known_from.filter(|known| *known > compacted.next())?.prev();
+        Some((older, self.end_bytes.checked_div(last.distance_from(older))?))
+    }
+
+    fn tail_bytes_max(&self) -> u64 {
+        self.retention.keep_bytes.min(self.share_bytes)
+    }
+
     /// The index to compact to, if enough would go. `last` is the end of this replica's log: a
     /// leader's floor may be ahead of what this replica knows.
     pub fn due(&mut self, compacted: LogIndex, last: LogIndex) -> Option<LogIndex> {
@@ -123,9 +144,8 @@ impl Compaction {
         let by_entries = LogIndex::new(safe.get().saturating_sub(self.retention.keep_entries));
         let gain = by_entries.distance_from(compacted);
         let by_entries = (gain > 0 && gain >= self.retention.step_entries).then_some(by_entries);
-        let by_bytes = self
-            .first_mark_to_keep(safe, self.retention.keep_bytes.min(self.share_bytes))
-            .filter(|mark| *mark > compacted);
+        let by_bytes =
+            self.first_mark_to_keep(safe, self.tail_bytes_max()).filter(|mark| *mark > compacted);
         let target = by_entries.max(by_bytes).max(self.cut_of_older(compacted, last))?;
         while let Some(&(_, bytes)) = self.marks.front().filter(|(at, _)| *at <= target) {
             self.marks.pop_front();
@@ -137,9 +157,8 @@ impl Compaction {
     /// How far the entries that were applied before the start must go for the log to keep its limit, if that frees a
     /// sixteenth of it.
     fn cut_of_older(&self, compacted: LogIndex, last: LogIndex) -> Option<LogIndex> {
-        let older = self.known_from.filter(|known| *known > compacted.next())?.prev();
-        let mean = self.end_bytes.checked_div(last.distance_from(older))?;
-        let limit = self.needed_bytes.max(self.retention.keep_bytes);
+        let (older, mean) = self.older_entries(compacted, last)?;
+        let limit = self.needed_bytes.max(self.tail_bytes_max());
         let kept = limit.saturating_sub(self.end_bytes).checked_div(mean)?;
         let cut = LogIndex::new(older.get().saturating_sub(kept)).min(self.durable_applied);
         (cut.distance_from(compacted).saturating_mul(mean) > limit / MARKS_PER_CAP).then_some(cut)

@@ -187,3 +187,15 @@ fn entries_from_before_the_start_count_towards_the_limit() {
     assert_eq!(cut(1_090), None, "one entry is not worth a compaction");
     assert_eq!(cut(u64::MAX), None, "a group without snapshots keeps everything");
 }
+
+#[test]
+fn entries_from_before_the_start_are_held_to_a_share_below_the_cap() {
+    let mut compaction = Compaction::new(retention(2, 10_000, 1), LogIndex::new(100));
+    let last = LogIndex::new(110);
+    compaction.keep_for_members(500);
+    compaction.keep_for_catch_up(200);
+    compaction.log_changed(LogIndex::new(101), last, 100);
+    assert_eq!(compaction.bytes(LogIndex::ZERO, last), 1_100);
+    let cut = compaction.due(LogIndex::ZERO, last).expect("the log exceeds its share");
+    assert_eq!(compaction.bytes(cut, last), 500);
+}

@@ -26,6 +26,12 @@ impl<W, R> Replica<W, R> {
         self.compaction.keep_for_catch_up(bytes);
     }
 
+    /// The charged bytes of the log. Those of entries from before the start are estimated.
+    pub fn log_bytes(&self) -> u64 {
+        let tail = self.raft.store();
+        self.compaction.bytes(tail.compacted().index, tail.last())
+    }
+
     pub(super) fn compact(&mut self) {
         if self.raft.raft.state == StateRole::Leader {
             self.compaction.raise_floor(self.replicated_floor());
