@@ -58,6 +58,14 @@ if as root put greeting again; then
     exit 1
 fi
 [[ "$(as root alarm list)" == *NOSPACE* ]]
+deadline=$((SECONDS + 30))
+until [[ "$("$POLYRAFT" cluster check --admin "127.0.0.1:$((port + 2))" 2>&1)" == *"reached its quota"* ]]; do
+    if ((SECONDS > deadline)); then
+        echo "cluster check does not name the quota"
+        exit 1
+    fi
+    sleep 0.5
+done
 as root compact --physical "$(as root get greeting -w fields | awk '/"Revision"/ { print $3; exit }')"
 as root put greeting again
 [[ -z "$(as root alarm list)" ]]

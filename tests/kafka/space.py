@@ -28,14 +28,24 @@ STARTS = 3
 IDLE_S = 8
 
 
-def put(node: Node) -> str:
+def call(node: Node, path: str, **fields: object) -> str:
     """The refusal; empty if there is none."""
-    body = json.dumps({"key": "YQ==", "value": "Yg=="}).encode()
+    body = json.dumps(fields).encode()
     try:
-        HTTP.open(urllib.request.Request(f"http://{node.etcd}/v3/kv/put", body), timeout=30).close()
+        HTTP.open(urllib.request.Request(f"http://{node.etcd}/v3/{path}", body), timeout=30).close()
     except urllib.error.HTTPError as error:
         return error.read().decode()
     return ""
+
+
+def put(node: Node) -> str:
+    return call(node, "kv/put", key="YQ==", value="Yg==")
+
+
+def delete(node: Node) -> str:
+    """A key and a lease, as the holder of a lock does."""
+    lease = time.time_ns()
+    return call(node, "kv/deleterange", key="YQ==") or call(node, "lease/grant", ID=lease, TTL=60) or call(node, "lease/revoke", ID=lease)
 
 
 def reports_low_space(node: Node, wanted: bool) -> bool:
@@ -108,6 +118,7 @@ def check(options: argparse.Namespace, scratch: Path) -> None:
             disks[1].fill()
             full.start()
             wait_for("a put through the full node", lambda: not put(full), 60)
+            wait_for("deletions through the full node", lambda: not delete(full), 15)
         (disks[1].mount / "foreign").unlink()
         cluster.wait_healthy()
         say(f"a node has started {STARTS} times on a full disk, and has served")

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use polyraft_core::error::ReadError;
 use polyraft_core::ids::{GroupId, LogIndex};
+use polyraft_core::mutation::Mutation;
 use polyraft_core::prefetch;
 use polyraft_core::time::Moment;
 
@@ -88,7 +89,7 @@ impl Backlog {
 
     /// Those that share a limit with `query`. Queries for entries that may never come leave room for all others.
     pub fn queries_like(&self, query: &Query) -> usize {
-        if query.at_least > self.last {
+        if query.at_least > self.last || Mutation::LongPollsCounted.is_on() {
             self.future_len
         } else {
             self.queries_len() - self.future_len

@@ -1,7 +1,7 @@
 //! Cluster handle: what a running node has learnt of its cluster, and keeps in memory only.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::sync::{Mutex, RwLock};
 use std::time::Duration;
 
@@ -23,6 +23,9 @@ pub(crate) struct ClusterHandle {
     pub registry_view: RegistryView,
     /// Whether the replicas that the node had at its start, or replaces, have voted.
     pub has_arrived: AtomicBool,
+    pub is_supervisor_hung: AtomicBool,
+    /// Heartbeat intervals since the reconciler last ran. Unlike a time, they stop while the process is paused.
+    pub reconciler_silence: AtomicU32,
     pub lost_data: LostData,
     /// Since when the node has let connected peers tell the registry of their groups first.
     pub waits_since: Mutex<Option<tokio::time::Instant>>,
@@ -65,4 +68,7 @@ pub(crate) struct Shrinks {
     pub waiting: Vec<Shrink>,
     /// Whether the replica was found sound, and until when that counts.
     pub verdicts: BTreeMap<Shrink, (bool, tokio::time::Instant)>,
+    /// The same of whether the other voter has answered a query.
+    pub answers: BTreeMap<Shrink, (bool, tokio::time::Instant)>,
+    pub queries: tokio::task::JoinSet<(Shrink, bool)>,
 }

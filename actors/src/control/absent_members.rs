@@ -75,9 +75,12 @@ impl<'a> AbsentMembers<'a> {
         }
         let inventory = match self.inventories.entry(node) {
             Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(new) => new.insert(survey::inventory_of(parts, node).await),
+            Entry::Vacant(new) => {
+                new.insert(survey::inventory_of(parts, node, survey::ANSWER_MAX).await)
+            }
         };
-        let held = inventory.as_ref().and_then(|it| it.replicas.get(&status.group));
-        held.is_some_and(|it| it.replica == replica && !it.serves)
+        // Without an answer it may be any of them.
+        let Some(inventory) = inventory else { return true };
+        inventory.replicas.get(&status.group).is_some_and(|it| it.replica == replica && !it.serves)
     }
 }

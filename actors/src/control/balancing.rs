@@ -200,7 +200,9 @@ pub(super) async fn usages(parts: &Arc<NodeParts>) -> BTreeMap<NodeId, Usage> {
         let parts = parts.clone();
         asked.spawn(async move {
             match registry_client::call(&parts, peer, RegistryBody::Measure, ANSWER_MAX).await? {
-                RegistryBody::Usage(usage) => Some((peer, usage)),
+                RegistryBody::Usage(usage) => {
+                    Some((peer, Usage { is_impaired: parts.should_get_no_quorum(peer), ..usage }))
+                }
                 _ => None,
             }
         });
@@ -241,6 +243,7 @@ pub(crate) fn usage(parts: &NodeParts) -> Usage {
         }
     }
     Usage {
+        is_impaired: parts.should_get_no_quorum(parts.node),
         disk: parts.disk_usage(),
         dead: parts.directory.leaders.silent_for(parts.settings.balance.replace_after, now),
         led,

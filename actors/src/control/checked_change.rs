@@ -10,10 +10,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use polyraft_core::cluster::cluster_version::NEWEST;
+use polyraft_core::cluster::health::ClusterHealth;
 use polyraft_core::cluster::registry::{
     Change, Command, NodeState, Refusal, Registry, RegistryError,
 };
 use polyraft_core::cluster::risk::Risk;
+use polyraft_core::ids::NodeId;
 use tokio::time::{Instant, sleep};
 
 use crate::control::{registry_client, survey, version_raise};
@@ -65,7 +67,8 @@ async fn check(
         if is_made(&registry, change) && (!is_forced || is_over(&registry, change)) {
             return Ok((Vec::new(), None));
         }
-        let health = survey::survey(parts).await;
+        let mut health = survey::survey(parts).await;
+        count_half_working_votes(parts, &mut health);
         let risks = health.risks_of(&registry, change);
         let is_final = |risk: &Risk| matches!(risk, Risk::NoSnapshots { .. });
         let may_pass = match &risks {
@@ -77,6 +80,21 @@ async fn check(
             return Ok((risks?, Some(health.command(&registry, change.clone(), is_forced))));
         }
         sleep(CHECK_AGAIN).await;
+    }
+}
+
+/// A voter that applies nothing, or takes no calls, still votes for the change that replaces it.
+fn count_half_working_votes(parts: &NodeParts, health: &mut ClusterHealth) {
+    let runs = |node: &NodeId| {
+        health.nodes.get(node).is_some_and(|it| it.has_answered)
+            || parts.directory.elsewhere.is_avoided(*node)
+    };
+    for (id, group) in &mut health.groups {
+        if !group.has_quorum && group.damaged.is_empty() && parts.commits(*id) {
+            let votes =
+                parts.directory.leaders.of(*id).map(|led| led.in_sync().filter(runs).count());
+            group.has_quorum = votes.is_some_and(|votes| 2 * votes > group.voters.len());
+        }
     }
 }
 

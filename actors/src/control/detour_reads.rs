@@ -16,7 +16,6 @@ use polyraft_core::wire::message::Freshness;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::directory::fitness::kind_of;
 use crate::directory::router::GroupRouter;
 use crate::node::node_parts::NodeParts;
 
@@ -52,7 +51,7 @@ pub(crate) async fn run(parts: Arc<NodeParts>) {
     }
 }
 
-/// By ascending ids. A partition whose leader reports needs no read.
+/// By ascending ids.
 fn with_detours(parts: &NodeParts) -> Vec<GroupRouter> {
     let directory = &parts.directory;
     let conditions = directory.fitness.conditions();
@@ -67,10 +66,8 @@ fn with_detours(parts: &NodeParts) -> Vec<GroupRouter> {
     groups.dedup();
     let router = |group| {
         let name = parts.status_anywhere(group)?.name;
-        let is_needed = kind_of(&name).is_empty() || directory.leaders.of(group).is_none();
         let (shared, clock) = (directory.clone(), parts.clock.clone());
         match directory.group(group) {
-            _ if !is_needed => None,
             Some(cell) => Some(GroupRouter::here(group, cell, shared, clock)),
             None => GroupRouter::named(&name, shared, clock).filter(|it| it.id() == group),
         }

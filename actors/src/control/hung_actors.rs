@@ -3,7 +3,7 @@
 //! ```text
 //! a group's actor or batcher was woken ─┐
 //! a group's actors were told to end ────┼→ nothing follows, while all threads answer LOOKS pings, one in each round ─→ hung
-//! a link or the log writer was asked ───┘
+//! one of the other actors was asked ────┘
 //! ```
 //!
 //! Promise: an actor that only waits for the processor is not hung, since the [pings](thread_pings) wait as long.
@@ -35,6 +35,7 @@ pub(super) struct HungActors {
     /// The groups whose next incarnation waits for the last one to end, each with its looks.
     ending: BTreeMap<GroupId, (Arc<GroupCell>, u32)>,
     links: BTreeMap<NodeId, Asked>,
+    supervisor: Option<Asked>,
     threads: ThreadPings,
     log_writer: Option<Asked>,
     /// Apart from the others, since it blocks with its disk.
@@ -84,8 +85,8 @@ impl HungActors {
     pub fn new(parts: &NodeParts) -> Self {
         let threads = ThreadPings::of(parts.spawner.watched().into_iter().map(|(_, it)| it));
         let log_thread = ThreadPings::of([parts.spawner.arbiter(Place::LogWriter)]);
-        let (woken, ending, links, log_writer) = Default::default();
-        let mut hung = Self { woken, ending, links, threads, log_writer, log_thread };
+        let (woken, ending, links, supervisor, log_writer) = Default::default();
+        let mut hung = Self { woken, ending, links, supervisor, threads, log_writer, log_thread };
         // An earlier reconciler may have taken them from the list of woken inboxes.
         for (group, _) in parts.directory.groups() {
             hung.watch(parts, group, ActorKind::Group);
@@ -108,14 +109,22 @@ impl HungActors {
             !cell.are_retired_gone()
         });
         self.links.retain(|_, asked| asked.still_waits(more));
+        self.supervisor.take_if(|asked| !asked.still_waits(more));
         for (group, actor) in parts.slots.woken_inboxes.take() {
             self.watch(parts, group, actor);
         }
-        if !self.woken.is_empty() || !self.ending.is_empty() || !self.links.is_empty() {
+        if !self.woken.is_empty()
+            || !self.ending.is_empty()
+            || !self.links.is_empty()
+            || self.supervisor.is_some()
+        {
             self.threads.send();
         }
         for (peer, link) in parts.directory.links() {
             self.links.entry(peer).or_insert_with(|| Asked::of(&link));
+        }
+        if self.supervisor.is_none() {
+            self.supervisor = parts.supervisor().map(|it| Asked::of(&it));
         }
         let more = new_looks(&mut self.log_thread);
         match self.log_writer.as_mut().is_some_and(|asked| asked.still_waits(more)) {
@@ -129,6 +138,11 @@ impl HungActors {
         self.log_writer.as_ref().is_some_and(|asked| asked.looks >= LOOKS)
     }
 
+    /// Whether the supervisor is hung.
+    pub fn has_supervisor(&self) -> bool {
+        self.supervisor.as_ref().is_some_and(|asked| asked.looks >= LOOKS)
+    }
+
     fn watch(&mut self, parts: &NodeParts, group: GroupId, actor: ActorKind) {
         if let Some(addrs) = parts.directory.group(group).and_then(|cell| cell.addrs())
             && let Some(turns) = owed_after(&addrs, actor)
@@ -137,9 +151,13 @@ impl HungActors {
         }
     }
 
-    /// Which of a group's actors hangs. One that keeps the group from being rebuilt counts as the group's own.
+    /// Which of a group's actors hangs. One that keeps the group from being started or rebuilt counts as the group's own.
     pub fn check(&mut self, group: GroupId, cell: &Arc<GroupCell>) -> Option<ActorKind> {
-        if cell.with_status(|it| it.health == Health::Restarting) && !cell.are_retired_gone() {
+        let is_restarting = cell.with_status(|it| it.health == Health::Restarting);
+        if is_restarting && self.has_supervisor() {
+            return Some(ActorKind::Group);
+        }
+        if is_restarting && !cell.are_retired_gone() {
             let (_, looks) = self.ending.entry(group).or_insert_with(|| (cell.clone(), 0));
             if *looks >= LOOKS {
                 return Some(ActorKind::Group);

@@ -8,6 +8,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use polyraft_core::ids::NodeId;
+use polyraft_core::mutation::Mutation;
 use polyraft_core::ports::Contact;
 
 use crate::node::node_parts::NodeParts;
@@ -18,7 +19,7 @@ pub(crate) const REASON: &str = "most nodes have not answered since the start, s
 
 /// Has such groups wait, unless the cluster has answered already.
 pub fn begin(parts: &NodeParts) {
-    if !has_met_cluster(parts) {
+    if !has_met_cluster(parts) && !Mutation::LoneStartServes.is_on() {
         tracing::warn!("{REASON}");
         parts.directory.has_met_no_majority.store(true, Relaxed);
     }

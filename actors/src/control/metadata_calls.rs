@@ -35,7 +35,9 @@ pub fn cluster<'a>(parts: &NodeParts, registry: &'a Registry) -> Cluster<'a> {
     let of_peer = |peer| (peer, Some((parts.directory.beats.disk_percent(peer).into(), 100)));
     let peers = parts.directory.leaders.live().into_iter().map(of_peer);
     let disks = peers.chain([(parts.node, parts.disk_usage())]);
-    let usages = disks.map(|(node, disk)| (node, Usage { disk, ..Usage::default() }));
+    let usages = disks.map(|(node, disk)| {
+        (node, Usage { disk, is_impaired: parts.should_get_no_quorum(node), ..Usage::default() })
+    });
     balancer::cluster(registry, &usages.collect())
 }
 

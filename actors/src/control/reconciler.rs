@@ -12,6 +12,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use actix::prelude::*;
@@ -92,6 +93,7 @@ impl Reconciler {
     }
 
     fn reconcile(&mut self, ctx: &mut Context<Self>) {
+        self.parts.slots.cluster.reconciler_silence.store(0, Relaxed);
         self.heed_callers();
         self.parts.heed_store_damage();
         applied_entries::wake(&self.parts);

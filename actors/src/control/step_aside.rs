@@ -133,11 +133,14 @@ impl StepAside {
             true => parts.slots.disk.log_writer_hang.begin(now),
             false => parts.slots.disk.log_writer_hang.end(),
         }
+        parts.slots.cluster.is_supervisor_hung.store(self.hung.has_supervisor(), Relaxed);
         let may_be_outdone = directory.fitness.conditions().may_be_outdone();
         let changes = directory.changes() + directory.leaders.changes();
         let has_changed = std::mem::replace(&mut self.changes, changes) != changes;
-        let has_changed =
-            directory.take_waiting_query() || has_changed || self.hung.groups().next().is_some();
+        let has_changed = directory.take_waiting_query()
+            || has_changed
+            || self.hung.groups().next().is_some()
+            || self.hung.has_supervisor();
         if !has_changed && !may_be_outdone && self.stuck.is_idle() && self.bypassed.is_empty() {
             return;
         }

@@ -27,8 +27,8 @@ use crate::node::node_parts::NodeParts;
 /// Longest that a survey takes.
 pub const SURVEY_MAX: Duration = Duration::from_millis(2_500);
 /// Longest wait for a peer, and for a quorum of the registry.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// Longest that a transfer of leadership or a change of members waits for its target's inventory.
+pub(super) const ANSWER_MAX: Duration = Duration::from_secs(2);
+/// Longest that a transfer of leadership waits for its target's inventory.
 const TARGET_MAX: Duration = Duration::from_millis(500);
 
 /// The cluster as this node sees it now.
@@ -94,7 +94,7 @@ pub(super) async fn to_fit_targets(
         .iter()
         .filter(|(group, to)| is_preferred || may_be_witness(*group, *to) || may_be_stuck(*to));
     for peer in BTreeSet::from_iter(asked.map(|(_, to)| *to)) {
-        if let Some(held) = inventory_of(parts, peer).await {
+        if let Some(held) = inventory_of(parts, peer, TARGET_MAX).await {
             let is_fit = |group: &GroupId| {
                 held.replicas.get(group).is_none_or(|it| it.serves)
                     && !(is_preferred && held.damaged.contains(group))
@@ -105,9 +105,13 @@ pub(super) async fn to_fit_targets(
     transfers
 }
 
-/// What a peer has, if it says so quickly.
-pub(super) async fn inventory_of(parts: &NodeParts, peer: NodeId) -> Option<Inventory> {
-    match registry_client::call(parts, peer, RegistryBody::Survey, TARGET_MAX).await? {
+/// What a peer has, if it says so within `wait_max`.
+pub(super) async fn inventory_of(
+    parts: &NodeParts,
+    peer: NodeId,
+    wait_max: Duration,
+) -> Option<Inventory> {
+    match registry_client::call(parts, peer, RegistryBody::Survey, wait_max).await? {
         RegistryBody::Inventory(held) => Some(held),
         _ => None,
     }

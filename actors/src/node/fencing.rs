@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use polyraft_core::apply::gate::ApplyGate;
 use polyraft_core::cluster::fence::{FenceStore, Fences, NodeFence, ReplicaFence};
 use polyraft_core::ids::{GroupId, ReplicaId};
+use polyraft_core::mutation::Mutation;
 
 use crate::node::node_parts::NodeParts;
 
@@ -163,6 +164,9 @@ impl NodeParts {
 
     /// Believes the peers that said before this start that the cluster has removed this node, until they connect.
     pub fn recall_removal(&self) {
+        if Mutation::OwnRemovalForgotten.is_on() {
+            return;
+        }
         let removed_by = self.fencing.known().fences.removed_by.clone();
         removed_by.into_iter().for_each(|peer| self.directory.elsewhere.removed_earlier(peer));
         self.note_removal();

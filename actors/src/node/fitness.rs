@@ -8,6 +8,7 @@ use polyraft_core::cluster::cluster_version::WITH_SESSIONS;
 use polyraft_core::cluster::fitness::{DiskCondition, Outage};
 use polyraft_core::cluster::registry::REGISTRY_GROUP;
 use polyraft_core::ids::{GroupId, NodeId, Term};
+use polyraft_core::mutation::Mutation;
 use polyraft_core::status::GroupStatus;
 use polyraft_core::time::Moment;
 
@@ -138,6 +139,16 @@ impl NodeParts {
         Some(voter_nodes(&self.status_anywhere(group)?.configuration))
     }
 
+    /// Whether the planner should let no group depend on `node`.
+    pub(crate) fn should_get_no_quorum(&self, node: NodeId) -> bool {
+        self.directory.fitness.conditions().should_get_no_quorum(node)
+    }
+
+    /// Whether `node` has sound disks, and a listener for a group's clients.
+    pub fn could_lead(&self, node: NodeId, status: &GroupStatus) -> bool {
+        self.directory.fitness.conditions().could_lead(node, kind_of(&status.name))
+    }
+
     /// Whether `node` would lead a group no worse than this one now.
     pub fn would_keep_leading(&self, node: NodeId, status: &GroupStatus) -> bool {
         let (kind, voters) = (kind_of(&status.name), voter_nodes(&status.configuration));
@@ -151,11 +162,17 @@ impl NodeParts {
     /// Why a group's clients cannot write; `None` if they can.
     pub fn outage(&self, group: GroupId) -> Option<Outage> {
         self.outage_without(group, &BTreeSet::new())
+            .filter(|_| !Mutation::OutagesUnreported.is_on())
     }
 
     /// The same, unless it is the lack of a leader.
     pub fn write_outage(&self, group: GroupId) -> Option<Outage> {
         self.outage(group).filter(|outage| !outage.lacks_leader())
+    }
+
+    /// Whether a group has no outage, or only one that its service imposes.
+    pub fn commits(&self, group: GroupId) -> bool {
+        matches!(self.outage(group), None | Some(Outage::AtQuota))
     }
 
     /// The outage if the replicas on the nodes `stopped` were out of sync.

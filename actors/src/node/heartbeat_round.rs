@@ -1,6 +1,7 @@
 //! Heartbeat round: what this node says in its [heartbeats](crate::directory::heartbeats).
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::Relaxed;
 
 use polyraft_core::cluster::leader_reports::LeaderReports;
 use polyraft_core::cluster::node_support::NodeSupport;
@@ -40,6 +41,7 @@ impl NodeParts {
         if is_heartbeat {
             self.note_cluster_version();
             self.review_fitness(now);
+            self.slots.cluster.reconciler_silence.fetch_add(1, Relaxed);
         }
         self.directory.leaders.pulse(now, self.election_timeout(), &*self.transport);
         let round = is_heartbeat.then(|| Round {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use polyraft_core::error::ProposeError;
 use polyraft_core::ids::GroupId;
+use polyraft_core::mutation::Mutation;
 use polyraft_core::wire::message::AppliedUnit;
 
 const WAIT_MIN: Duration = Duration::from_millis(500);
@@ -50,7 +51,9 @@ impl Copies {
         match answer {
             answer if !self.is_resent => Some(answer),
             // The large answer to the first copy is slower than this small one.
-            Err(lost @ ProposeError::AnswerLost { .. }) if !is_last => {
+            Err(lost @ ProposeError::AnswerLost { .. })
+                if !is_last && !Mutation::ResendLosesAnswer.is_on() =>
+            {
                 self.lost = Some(lost);
                 None
             }

@@ -269,6 +269,8 @@ pub struct NodeCondition {
     pub commit_ms: u32,
     #[prost(bool, tag = "11")]
     pub still_commits: bool,
+    #[prost(uint64, repeated, tag = "12")]
+    pub at_quota: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Obstacle {

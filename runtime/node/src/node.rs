@@ -681,9 +681,12 @@ impl Node {
         let status = group.status();
         let is_member = |node: &NodeId| status.configuration.replica_on(*node).is_some();
         let members = connected.iter().copied().filter(is_member);
+        let parts = &self.inner.parts;
         let (sound, impaired): (Vec<_>, Vec<_>) =
-            members.partition(|node| self.inner.parts.would_keep_leading(*node, &status));
-        let successors = if sound.is_empty() { impaired } else { sound };
+            members.partition(|node| parts.would_keep_leading(*node, &status));
+        let (able, unable) =
+            impaired.into_iter().partition(|node| parts.could_lead(*node, &status));
+        let successors = [sound, able].into_iter().find(|it| !it.is_empty()).unwrap_or(unable);
         successors.get(at % successors.len().max(1)).is_some_and(|to| group.transfer_leader(*to))
     }
 }

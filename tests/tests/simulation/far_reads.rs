@@ -236,3 +236,18 @@ fn a_watch_outlasts_the_start_of_a_detour() {
         });
     }
 }
+
+#[test]
+fn every_node_learns_that_a_group_has_reached_its_quota() {
+    simulate(async {
+        let cluster = start(LEDGER).await;
+        let group = ledger(&cluster, 1).id();
+        for (full, verdict) in [(&[group][..], Some(polyraft::Outage::AtQuota)), (&[], None)] {
+            cluster.node(1).api.fitness().set_at_quota(full);
+            sleep(SECOND).await;
+            let fitness = cluster.node(4).api.fitness();
+            assert_eq!((fitness.outage(group), fitness.commits(group)), (verdict, true));
+        }
+        cluster.stop().await;
+    });
+}

@@ -28,7 +28,7 @@ pub(crate) async fn start() -> (MemoryCluster, GroupId) {
     start_with(4, 3).await
 }
 
-async fn start_with(nodes: u64, voters: u64) -> (MemoryCluster, GroupId) {
+pub(crate) async fn start_with(nodes: u64, voters: u64) -> (MemoryCluster, GroupId) {
     let options = MemoryOptions::new(Threads::One, 1);
     let (cluster, group) = start_with_group(options, nodes, (NAME, voters)).await;
     handle(&cluster, 4).propose(command(1)).await.expect("all nodes run");
@@ -99,13 +99,21 @@ fn clients_go_on_whichever_actor_hangs() {
             assert_eq!(hung.api.fitness().is_cut_off_from(group), is_cut_off, "{case}");
             assert!(!is_cut_off || !hung.api.unready().is_empty(), "{case}");
             assert_eq!(cluster.node(4).api.fitness().outage(group), None, "{case}");
+            assert!(!is_cut_off || !cluster.node(3).api.fitness().keeps_up(hung.id), "{case}");
             let leader = cluster.node(4).api.leadership(group).map(|led| led.leader);
             assert!(is_cut_off || handle(&cluster, victim).status().leader == leader, "{case}");
             let status = cluster.node(3).cell(group).status();
             let keeps = cluster.node(3).parts.would_keep_leading(hung.id, &status);
             assert!(!is_cut_off || !keeps, "{case}: the leadership may return");
-            let added = cluster.node(3).api.add_group("new", [NodeId::new(3)]).await;
+            let added = cluster.node(3).api.add_group("new", (1..=3).map(NodeId::new)).await;
             assert!(added.is_ok(), "{case}: {added:?}");
+            if matches!(actor, ActorKind::Supervisor | ActorKind::Steward) {
+                assert!(hung.api.unready().iter().any(|it| it.ends_with(" hangs")), "{case}");
+                sleep(Duration::from_secs(1)).await;
+                let new = hung.api.find_group("new").await.ok().flatten().expect("it was added");
+                let applied = new.propose(command(1)).await;
+                assert!(applied.is_ok(), "{case}: {applied:?}");
+            }
             hung.gate.shut(actor, false);
             handle(&cluster, victim).propose(command(20)).await.expect("all nodes are sound");
             let is_back = || hung.api.unready().is_empty() && !hung.cell(group).is_bypassed();
@@ -704,6 +712,26 @@ fn a_leader_that_stops_passes_over_a_slow_node() {
             let has_moved = || leader().is_some_and(|leader| leader != NodeId::new(1));
             wait_until("a successor", DEADLINE, has_moved).await;
             assert_eq!(leader(), Some(NodeId::new(quick)));
+            cluster.stop().await;
+        });
+    }
+}
+
+#[test]
+fn a_leader_that_stops_prefers_a_node_with_another_stuck_replica_to_a_stalled_one() {
+    for (stalled, able) in [(2, 3), (3, 2)] {
+        simulate(async {
+            let (cluster, group) = start().await;
+            cluster.node(stalled).gate.shut(ActorKind::StateFlusher, true);
+            for _ in 0..1_000 {
+                cluster.node(able).parts.directory.fitness.conditions().set_bypasses(true);
+                sleep(Duration::from_millis(5)).await;
+            }
+            cluster.node(1).api.hand_over().await;
+            let leader = || cluster.node(able).cell(group).status().leader;
+            wait_until("a successor", DEADLINE, || leader() > Some(NodeId::new(1))).await;
+            assert_eq!(leader(), Some(NodeId::new(able)));
+            cluster.node(stalled).gate.shut(ActorKind::StateFlusher, false);
             cluster.stop().await;
         });
     }

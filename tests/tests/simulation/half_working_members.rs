@@ -11,7 +11,7 @@ use polyraft_core::ports::Lane;
 use polyraft_tests::harness::memory_node::{simulate, wait_until};
 use tokio::time::sleep;
 
-use crate::half_working::{DEADLINE, SETTLED, clog_all, handle, propose_beside, start};
+use crate::half_working::{DEADLINE, SETTLED, clog_all, handle, propose_beside, start, start_with};
 
 /// Method: without the test of the next voters, which would hold the move too.
 #[test]
@@ -61,18 +61,25 @@ fn a_group_does_not_shrink_onto_a_voter_that_has_just_stopped_taking_entries() {
 
 #[test]
 fn a_group_does_not_shrink_onto_a_voter_that_applies_nothing() {
-    for is_counted in [false, true] {
+    // From far away its inventory is late. In an idle group nobody has noticed the fault.
+    let cases = [(1, false), (600, false), (1, true)];
+    for ((delay_ms, is_idle), is_counted) in
+        cases.into_iter().flat_map(|it| [(it, false), (it, true)])
+    {
         Mutation::set(is_counted.then_some(Mutation::HalfWorkingMembersCounted));
         simulate(async {
             let (cluster, group) = start().await;
             let voters = || cluster.node(1).cell(group).status().configuration.voters.len();
             cluster.node(3).gate.shut(ActorKind::Applier, true);
-            handle(&cluster, 1).propose(command(2)).await.expect("a majority is sound");
+            cluster.node(3).transport.set_delay(Duration::from_millis(delay_ms));
+            if !is_idle {
+                handle(&cluster, 1).propose(command(2)).await.expect("a majority is sound");
+            }
             sleep(SETTLED).await;
             let next = [1, 3].map(NodeId::new);
             cluster.node(1).api.move_group(group, next).await.expect("it makes no check");
-            sleep(SETTLED).await;
-            assert_eq!(voters(), if is_counted { 2 } else { 3 });
+            sleep(3 * SETTLED).await;
+            assert_eq!(voters(), if is_counted { 2 } else { 3 }, "{delay_ms} ms, idle: {is_idle}");
             cluster.node(3).gate.shut(ActorKind::Applier, false);
             wait_until("the move", DEADLINE, || voters() == 2).await;
             cluster.stop().await;
@@ -98,6 +105,52 @@ fn a_move_hands_no_leadership_to_a_node_whose_calls_are_stuck() {
             }
             assert_eq!(has_led, is_counted);
             clog_all(&cluster, 3, Lane::Request, false);
+            cluster.stop().await;
+        });
+    }
+}
+
+#[test]
+fn a_move_that_was_withdrawn_leaves_no_test_for_its_repetition() {
+    simulate(async {
+        let (cluster, group) = start().await;
+        let leader = cluster.node(1);
+        for number in 2..4 {
+            leader.transport.clog(NodeId::new(2), Lane::Append, true);
+            leader.api.move_group(group, [1, 2].map(NodeId::new)).await.expect("it makes no check");
+            sleep(Duration::from_secs(2)).await;
+            handle(&cluster, 4).propose(command(number)).await.expect("node 3 still votes");
+            leader.api.move_group(group, [1, 2, 3].map(NodeId::new)).await.expect("the same");
+            sleep(Duration::from_secs(1)).await;
+            leader.transport.clog(NodeId::new(2), Lane::Append, false);
+            sleep(SETTLED).await;
+        }
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_group_of_two_leaves_its_half_working_voter() {
+    for is_link in [false, true] {
+        simulate(async {
+            let (cluster, group) = start_with(4, 2).await;
+            let inject = |is_on| match is_link {
+                true => clog_all(&cluster, 2, Lane::Request, is_on),
+                false => cluster.node(2).gate.shut(ActorKind::Applier, is_on),
+            };
+            inject(true);
+            propose_beside(&handle(&cluster, 2), 2);
+            sleep(SETTLED).await;
+            let placement = Placement::Nodes([1, 3].map(NodeId::new).into());
+            let moved = cluster.node(1).api.change(Change::MoveGroup { group, placement }).await;
+            moved.expect("node 2 still votes");
+            let configuration = || cluster.node(1).cell(group).status().configuration;
+            wait_until("the move", DEADLINE, || {
+                configuration().replica_on(NodeId::new(2)).is_none()
+            })
+            .await;
+            handle(&cluster, 4).propose(command(3)).await.expect("its voters are sound");
+            inject(false);
             cluster.stop().await;
         });
     }

@@ -74,6 +74,8 @@ impl Default for BalanceConfig {
 /// What one node tells the planner.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Usage {
+    /// See [`PlanNode::is_impaired`]. It is not sent: the node that asks has it from heartbeats.
+    pub is_impaired: bool,
     /// Used and total bytes of its disk, if known.
     pub disk: Option<(u64, u64)>,
     /// The nodes that it has not heard for [`BalanceConfig::replace_after`].
@@ -138,6 +140,7 @@ pub fn cluster<'a>(registry: &'a Registry, usages: &BTreeMap<NodeId, Usage>) -> 
             replicas_max: profile.replicas_max as usize,
             liveness,
             is_draining: record.state == NodeState::Draining,
+            is_impaired: usages.get(id).is_some_and(|usage| usage.is_impaired),
             disk: usages.get(id).and_then(|usage| usage.disk),
         };
         (*id, node)

@@ -85,6 +85,8 @@ pub struct NodeCondition {
     pub has_bypasses: bool,
     /// Up to [`HUNG_GROUPS_MAX`] groups that it leads, whose machines have hung for several election timeouts.
     pub hung: BTreeSet<GroupId>,
+    /// As many groups with replicas there that have reached their service's quota.
+    pub at_quota: BTreeSet<GroupId>,
 }
 
 /// Why a node serves worse than it should.
@@ -176,6 +178,8 @@ pub enum Outage {
         /// The voters that lack it.
         nodes: BTreeSet<NodeId>,
     },
+    /// It has reached a quota of its service, which refuses new data. Its commands still commit.
+    AtQuota,
 }
 
 /// The conditions of one node and of its peers.
@@ -291,9 +295,22 @@ impl Conditions {
         self.own.hung = groups.take(HUNG_GROUPS_MAX).collect();
     }
 
-    /// The outage of a group whose `leader` says that its machine hangs.
+    /// For the same.
+    pub fn set_at_quota(&mut self, groups: impl Iterator<Item = GroupId>) {
+        self.own.at_quota = groups.take(HUNG_GROUPS_MAX).collect();
+    }
+
+    /// The outage of a group whose `leader` says that its machine hangs or is full.
     pub fn outage_of_machine(&self, group: GroupId, leader: NodeId) -> Option<Outage> {
-        self.of(leader)?.hung.contains(&group).then_some(Outage::NotApplying { leader })
+        let said = self.of(leader)?;
+        let hang = said.hung.contains(&group).then_some(Outage::NotApplying { leader });
+        hang.or(said.at_quota.contains(&group).then_some(Outage::AtQuota))
+    }
+
+    /// Whether any node says that a group hangs which it leads.
+    pub fn is_hung(&self, group: GroupId) -> bool {
+        let mut all = self.peers.values().filter_map(Peer::condition).chain([&self.own]);
+        all.any(|said| said.hung.contains(&group))
     }
 
     /// Whether heartbeats with a condition go both ways between this node and `peer`.
@@ -462,6 +479,14 @@ impl Conditions {
     pub fn could_lead(&self, node: NodeId, kind: &str) -> bool {
         self.of(node).is_some_and(|it| {
             it.disk == DiskCondition::Sound && !it.has(kind, Obstacle::NoListener)
+        })
+    }
+
+    /// Whether `node` says that a disk of it is stalled, or that any service lacks a listener there.
+    pub fn should_get_no_quorum(&self, node: NodeId) -> bool {
+        self.of(node).is_some_and(|it| {
+            it.disk == DiskCondition::Stalled
+                || it.obstacles.iter().any(|(_, obstacle)| *obstacle == Obstacle::NoListener)
         })
     }
 
@@ -683,13 +708,14 @@ impl Outage {
 
     /// Whether linearizable reads go on. Of [`Self::DiskStalled`] that is not known.
     pub fn allows_reads(&self) -> bool {
-        matches!(self, Self::TooFewInSync { .. } | Self::NoSpace { .. })
+        matches!(self, Self::TooFewInSync { .. } | Self::NoSpace { .. } | Self::AtQuota)
     }
 }
 
 impl fmt::Display for Outage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::AtQuota => f.write_str("it has reached its quota"),
             Self::NoLeader => f.write_str("it has no leader"),
             Self::Unknown => {
                 f.write_str("a faulty link keeps this node from seeing a leader: ask another node")

@@ -47,6 +47,8 @@ pub struct PlanNode {
     pub liveness: Liveness,
     /// Whether it should lead nothing. It keeps its replicas, and gets new ones only if no other node can.
     pub is_draining: bool,
+    /// Whether a disk of it is stalled, or a service has no listener there.
+    pub is_impaired: bool,
     /// Used and total bytes of its disk, if known.
     pub disk: Option<(u64, u64)>,
 }

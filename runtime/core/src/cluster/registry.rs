@@ -450,7 +450,7 @@ impl Registry {
     }
 
     /// Whether a group's open change was forced.
-    pub(crate) fn is_forced(&self, group: GroupId) -> bool {
+    pub fn is_forced(&self, group: GroupId) -> bool {
         self.changes.get(&group).is_some_and(|change| change.is_forced)
     }
 

@@ -166,6 +166,7 @@ fn condition_to_proto(condition: &NodeCondition) -> proto::NodeCondition {
         is_cut_off: condition.is_cut_off,
         has_bypasses: condition.has_bypasses,
         hung: condition.hung.iter().map(|group| group.get()).collect(),
+        at_quota: condition.at_quota.iter().map(|group| group.get()).collect(),
         missing: condition.missing.iter().map(|node| node.get()).collect(),
         obstacles: condition.obstacles.iter().map(obstacle).collect(),
     }
@@ -188,6 +189,7 @@ fn condition_from_proto(raw: proto::NodeCondition) -> NodeCondition {
         is_cut_off: raw.is_cut_off,
         has_bypasses: raw.has_bypasses,
         hung: raw.hung.into_iter().take(HUNG_GROUPS_MAX).map(GroupId::new).collect(),
+        at_quota: raw.at_quota.into_iter().take(HUNG_GROUPS_MAX).map(GroupId::new).collect(),
         missing: raw.missing.into_iter().map(NodeId::new).collect(),
         obstacles: raw.obstacles.into_iter().filter_map(obstacle).collect(),
     }
@@ -243,6 +245,7 @@ mod tests {
                 is_cut_off: true,
                 has_bypasses: true,
                 hung: [GroupId::new(7)].into(),
+                at_quota: [GroupId::new(8)].into(),
                 missing: [NodeId::new(4)].into(),
                 slow: [(NodeId::new(2), Lane::Append), (NodeId::new(3), Lane::Request)].into(),
                 obstacles: [Obstacle::LowSpace, Obstacle::NoSpace, Obstacle::NoListener]

@@ -360,6 +360,7 @@ mod tests {
             RegistryBody::FollowUnconfirmed(Position { since: 7, after: "g".into() }),
             RegistryBody::Measure,
             RegistryBody::Usage(Usage {
+                is_impaired: false,
                 disk: Some((1, 2)),
                 dead: [NodeId::new(3)].into(),
                 led: [(GroupId::new(4), Default::default())].into(),

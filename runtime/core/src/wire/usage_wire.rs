@@ -31,6 +31,7 @@ pub(super) fn usage_from_proto(raw: proto::Usage) -> Usage {
         (GroupId::new(group), GroupUsage { bytes, load, is_fixed })
     };
     Usage {
+        is_impaired: false,
         disk: (raw.disk_total != 0).then_some((raw.disk_used, raw.disk_total)),
         dead: raw.dead.into_iter().map(NodeId::new).collect(),
         led: raw.led.into_iter().map(group).collect(),

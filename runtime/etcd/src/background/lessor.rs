@@ -79,13 +79,7 @@ impl Lessor {
             // No lease and no key comes or goes while nothing is committed.
             if seen.replace(changes) != Some(changes) {
                 leased = self.leased(node);
-                let beyond = |bytes| match quota {
-                    0 => 0,
-                    _ => self.which(|vitals| vitals.bytes() >= bytes).len(),
-                };
-                metrics::gauge!("polyraft_keyspaces_full").set(beyond(quota) as f64);
-                let nearly = beyond(quota / 100 * NEARLY_FULL_PERCENT);
-                metrics::gauge!("polyraft_keyspaces_nearly_full").set(nearly as f64);
+                self.report_full(node, quota);
                 let kept = self.which(|_| true).into_iter().map(|(_, vitals)| vitals.history());
                 let longest = kept.map(|(oldest, newest)| newest - oldest).max().unwrap_or(0);
                 metrics::gauge!("polyraft_history_revisions").set(longest as f64);
@@ -131,6 +125,20 @@ impl Lessor {
         let vitals = all.iter().filter_map(|(name, vitals)| Some((name, vitals.upgrade()?)));
         let meant = vitals.filter(|(_, vitals)| is_meant(vitals));
         meant.map(|(name, vitals)| (name.clone(), vitals)).collect()
+    }
+
+    fn report_full(&self, node: &Node, quota: u64) {
+        let beyond = |bytes| match quota {
+            0 => Vec::new(),
+            _ => self.which(|vitals| vitals.bytes() >= bytes),
+        };
+        let [full, nearly] = [quota, quota / 100 * NEARLY_FULL_PERCENT].map(beyond);
+        metrics::gauge!("polyraft_keyspaces_full").set(full.len() as f64);
+        metrics::gauge!("polyraft_keyspaces_nearly_full").set(nearly.len() as f64);
+        if quota > 0 {
+            let groups = full.iter().filter_map(|(name, _)| Some(node.group(name)?.id()));
+            node.fitness().set_at_quota(&Vec::from_iter(groups));
+        }
     }
 }
 

@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use super::commons::Commons;
-use super::handle::{KeyspaceHandle, Source};
+use super::handle::KeyspaceHandle;
 use crate::limits::{Limit, WAIT_MAX, statuses};
 use crate::messages::keyspace::Space;
 
@@ -69,17 +69,14 @@ async fn admit_in_turn(keyspace: &KeyspaceHandle, bytes: u64) -> Result<Proposed
     }
 }
 
-/// The space by which a write is admitted. The leader's counts if only a minority of the voters is short.
+/// The space by which a write is admitted.
 async fn space_for(keyspace: &KeyspaceHandle, bytes: u64) -> Result<Space, Status> {
     let no_space = || Limit::Disk.refuse(statuses::NO_SPACE);
     let outage = keyspace.commons().node.fitness().outage(keyspace.group().id());
     if matches!(outage, Some(Outage::NoSpace { .. })) && !Mutation::FullDisksIgnored.is_on() {
         return Err(no_space());
     }
-    let mut space = keyspace.space(bytes).await?;
-    if space.is_short && outage.is_none() {
-        space = keyspace.space_of(Source::Leader, bytes).await?;
-    }
+    let space = keyspace.space(bytes).await?;
     if space.is_short { Err(no_space()) } else { Ok(space) }
 }
 

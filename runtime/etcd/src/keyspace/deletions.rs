@@ -15,6 +15,7 @@ use tonic::Status;
 use super::deletion_room::{PARTS, UNITS};
 use super::handle::{KeyspaceHandle, Source};
 use super::reads::Read;
+use super::spaces::is_outdated;
 use crate::limits::room::SMALL_BYTES;
 use crate::limits::shares::Turn;
 use crate::limits::{Limit, WAIT_MAX};
@@ -66,11 +67,6 @@ fn check_scattered(space: Space) -> Result<(), Status> {
     }
 }
 
-/// Whether the room does not yet show writes that may take much of it.
-fn is_outdated(space: Space) -> bool {
-    space.unflushed_bytes > space.room_bytes / 32
-}
-
 /// Whether deletions of many keys must [take turns](admit_tight).
 pub(crate) fn is_tight(space: Space) -> bool {
     space.room_bytes < TIGHT_BYTES || is_outdated(space)
@@ -84,7 +80,7 @@ pub(crate) async fn admit_tight(keyspace: &KeyspaceHandle) -> Result<(Turn, Spac
     let mut space = keyspace.space(u64::MAX).await?;
     if is_outdated(space) {
         // Only its own flush: another keyspace's may be waiting for the room that this one makes.
-        settled(group).await;
+        settled(keyspace).await;
         space = keyspace.space(u64::MAX).await?;
     }
     Ok((turn, space))
@@ -118,13 +114,13 @@ pub(crate) fn unmeasured(space: Space) -> u64 {
 
 /// A large deletion's part of the room. It is given back once this is dropped and the deletion is in the state's file: only
 /// then can the next one know its room.
-pub(crate) struct Admitted(Option<(Turn, GroupHandle)>);
+pub(crate) struct Admitted(Option<(Turn, Box<KeyspaceHandle>)>);
 
 impl Drop for Admitted {
     fn drop(&mut self) {
-        if let Some((turn, group)) = self.0.take() {
+        if let Some((turn, keyspace)) = self.0.take() {
             tokio::spawn(async move {
-                settled(&group).await;
+                settled(&keyspace).await;
                 drop(turn);
             });
         }
@@ -143,9 +139,9 @@ pub(crate) async fn flushed(group: &GroupHandle, limit: Duration) -> bool {
 }
 
 /// Waits until the room that a keyspace has shows what is committed now, for a limited time.
-pub(crate) async fn settled(group: &GroupHandle) {
-    match group.is_here() {
-        true => drop(flushed(group, WAIT_MAX).await),
+pub(crate) async fn settled(keyspace: &KeyspaceHandle) {
+    match keyspace.needs_own_disk() {
+        true => drop(flushed(keyspace.group(), WAIT_MAX).await),
         false => sleep(REMOTE_FLUSH).await,
     }
 }
@@ -204,7 +200,7 @@ pub(crate) async fn admit(keyspace: &KeyspaceHandle, ranges: &[Range]) -> Result
     let admitted = in_turn(keyspace, needed.div_ceil(part)).await?;
     if needed > usable(room().await?) {
         // A compaction may just have made room.
-        settled(keyspace.group()).await;
+        settled(keyspace).await;
     }
     match room().await? {
         room if needed > usable(room) => Err(Limit::Disk.refuse(format!(
@@ -263,7 +259,7 @@ async fn in_turn(keyspace: &KeyspaceHandle, parts: u64) -> Result<Admitted, Stat
     let (group, units) = (keyspace.group(), parts.min(UNITS.0 as u64) as u32);
     let turn =
         keyspace.commons().deletions.turn_within(group.id(), (units, WAIT_MAX), waited_too_long);
-    Ok(Admitted(Some((turn.await?, group.clone()))))
+    Ok(Admitted(Some((turn.await?, Box::new(keyspace.clone())))))
 }
 
 fn waited_too_long() -> String {

@@ -13,7 +13,7 @@ use prost::Message;
 use tonic::{Code, Status};
 
 use super::commons::Commons;
-use super::spaces::{AMPLE, space_of};
+use super::spaces::{AMPLE, is_outdated, space_of};
 use crate::auth::tokens::proof_of;
 use crate::limits::line_room::LineRoom;
 use crate::limits::room::Room;
@@ -140,10 +140,20 @@ impl KeyspaceHandle {
         let Caller { token, proof, user: certified_user, .. } = self.caller.clone();
         // A replica without a leader may have missed the removal of this user, or of a permission.
         let has_user = !token.is_empty() || proof.is_some() || !certified_user.is_empty();
-        let reads_keys =
-            matches!(query, QueryKind::Range(_) | QueryKind::Txn(_) | QueryKind::MayRead(_));
-        let needs_leader =
-            source == Source::Local && has_user && reads_keys && self.is_leaderless();
+        let needs_permission = match query {
+            QueryKind::Range(_)
+            | QueryKind::Txn(_)
+            | QueryKind::MayRead(_)
+            | QueryKind::Hash(_) => true,
+            // The question whether the caller is root.
+            QueryKind::AuthStatus(_) => access == Access::ByKind,
+            _ => false,
+        };
+        let needs_leader = source == Source::Local
+            && has_user
+            && needs_permission
+            && self.is_leaderless()
+            && !Mutation::UsersNeverAge.is_on();
         let source = if needs_leader { Source::Latest } else { source };
         let (kind, access) = (Some(query), access.into());
         let query = Query { kind, token, proof, certified_user, slice, access }.encode_to_vec();
@@ -237,16 +247,34 @@ impl KeyspaceHandle {
         }
     }
 
-    /// The room for a write of `bytes`: this node's if it has a replica, or else that of a node with one.
+    /// The room for a write of `bytes`: this node's if it has a replica, or else that of a node with one. A follower that is
+    /// short of space, or stuck, goes by the leader's.
     pub async fn space(&self, bytes: u64) -> Result<Space, Status> {
-        if self.group.is_here() {
-            return Ok(space_of(&self.commons.node));
+        let space = match self.group.is_here() {
+            true => space_of(&self.commons.node),
+            false => self.space_of(Source::Local, bytes).await?,
+        };
+        match (space.is_short || is_outdated(space)) && self.goes_on_without(space) {
+            true => self.space_of(Source::Leader, bytes).await,
+            false => Ok(space),
         }
-        self.space_of(Source::Local, bytes).await
     }
 
-    /// The same of the node that `source` names.
-    pub async fn space_of(&self, source: Source, bytes: u64) -> Result<Space, Status> {
+    /// Whether the keyspace's writes wait for this node's flushes.
+    pub fn needs_own_disk(&self) -> bool {
+        self.group.is_here() && !self.goes_on_without(space_of(&self.commons.node))
+    }
+
+    /// Whether the nearest replica, which has this `space`, is impaired, and others take the writes.
+    fn goes_on_without(&self, space: Space) -> bool {
+        let node = &self.commons.node;
+        (space.is_short || !node.fitness().keeps_up(node.id()))
+            && self.group.status().leader != Some(node.id())
+            && node.fitness().commits(self.group.id())
+    }
+
+    /// The room of the node that `source` names.
+    async fn space_of(&self, source: Source, bytes: u64) -> Result<Space, Status> {
         let (spaces, of) = (&self.commons.spaces, (self.group.id(), source == Source::Leader));
         if let Some(space) = spaces.take(of, bytes) {
             return Ok(space);

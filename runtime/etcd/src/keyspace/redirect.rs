@@ -41,10 +41,10 @@ impl KeyspaceHandle {
         knows_leader(&self.commons.node, &self.group)
     }
 
-    /// The outage that stops writes while there is a leader. A full disk is left out: the NOSPACE alarm reports it.
+    /// The outage that stops writes while there is a leader. A full disk and the quota are left out: the NOSPACE alarm reports them.
     pub fn write_outage(&self) -> Option<Outage> {
         let outage = self.commons.node.fitness().write_outage(self.group.id());
-        outage.filter(|it| !matches!(it, Outage::NoSpace { .. }))
+        outage.filter(|it| !matches!(it, Outage::NoSpace { .. } | Outage::AtQuota))
     }
 
     /// Whether the node is cut off, and may bypass its replica. Even a serializable read then waits for other nodes.

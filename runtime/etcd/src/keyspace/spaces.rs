@@ -16,6 +16,11 @@ const KNOWN_FOR: Duration = Duration::from_millis(500);
 /// Of a node that tells nothing.
 pub(super) const AMPLE: Space = Space { room_bytes: u64::MAX, is_short: false, unflushed_bytes: 0 };
 
+/// Whether the room does not yet show writes that may take much of it.
+pub(super) fn is_outdated(space: Space) -> bool {
+    space.unflushed_bytes > space.room_bytes / 32
+}
+
 /// This node's own.
 pub(crate) fn space_of(node: &Node) -> Space {
     Space {

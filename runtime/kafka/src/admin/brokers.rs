@@ -83,14 +83,24 @@ pub async fn learn_addresses(cluster: &Cluster) {
     }
 }
 
-/// The broker to which clients send admin requests. Any would do, but all nodes should name the same, and one that they hear.
+/// The broker to which clients send admin requests. Any would do, but all nodes should name the same, and one that can call the others.
 pub fn controller(cluster: &Cluster, brokers: &[Broker]) -> i32 {
-    lowest_heard(brokers.iter().map(|broker| broker.id), &cluster.node.fitness().unheard_peers())
+    let fitness = cluster.node.fitness();
+    let ids = brokers.iter().map(|broker| broker.id);
+    best_linked(ids, &fitness.unheard_peers(), &fitness.faulty_links())
 }
 
-fn lowest_heard(brokers: impl Iterator<Item = i32>, unheard: &BTreeSet<NodeId>) -> i32 {
-    let is_unheard = |id: i32| unheard.iter().any(|node| i32::try_from(node.get()) == Ok(id));
-    brokers.min_by_key(|id| (is_unheard(*id), *id)).unwrap_or(-1)
+fn best_linked(
+    brokers: impl Iterator<Item = i32>,
+    unheard: &BTreeSet<NodeId>,
+    faulty_links: &[(NodeId, NodeId)],
+) -> i32 {
+    let rank = |id: &i32| {
+        let node = NodeId::new(*id as u64);
+        let faults = faulty_links.iter().filter(|(one, other)| [*one, *other].contains(&node));
+        (unheard.contains(&node), faults.count(), *id)
+    };
+    brokers.min_by_key(rank).unwrap_or(-1)
 }
 
 /// What the caller may do with the cluster.
@@ -117,7 +127,14 @@ mod tests {
     fn the_controller_is_a_broker_that_is_heard_if_there_is_one() {
         for (unheard, controller) in [(&[][..], 1), (&[1], 2), (&[1, 2, 3], 1)] {
             let unheard = unheard.iter().copied().map(NodeId::new).collect();
-            assert_eq!(lowest_heard(1..=3, &unheard), controller);
+            assert_eq!(best_linked(1..=3, &unheard, &[]), controller);
         }
+    }
+
+    #[test]
+    fn the_controller_has_the_fewest_faulty_links() {
+        let faulty = [2, 3].map(|peer| (NodeId::new(1), NodeId::new(peer)));
+        assert_eq!(best_linked(1..=3, &BTreeSet::new(), &faulty), 2);
+        assert_eq!(best_linked(1..=3, &BTreeSet::new(), &faulty[..1]), 3);
     }
 }

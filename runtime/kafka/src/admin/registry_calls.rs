@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use polyraft::{MetadataError, PartitionSpec, Registry, Topic, TopicConfig};
+use polyraft::{MetadataError, PartitionSpec, REGISTRY_GROUP, Registry, Topic, TopicConfig};
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -22,6 +22,9 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(300);
 const LEADERS_WAIT_MAX: Duration = Duration::from_secs(10);
 const LEADERS_POLL: Duration = Duration::from_millis(10);
 const ATTEMPTS_MAX: usize = 8;
+const CUT_OFF_POLL: Duration = Duration::from_secs(1);
+/// In a row. A detour takes a moment to be found.
+const CUT_OFF_CHECKS: u32 = 4;
 
 /// What becomes of a topic.
 pub enum TopicChange {
@@ -49,14 +52,33 @@ impl<'a> RegistryCalls<'a> {
         Self { cluster, until: now + timeout, leaders_until: now + asked / 2 }
     }
 
-    /// Runs `call` until the timeout. After that it is not begun.
+    /// Runs `call` until the timeout, or until this node is cut off. After the timeout it is not begun.
     pub async fn within<T>(self, call: impl Future<Output = T>) -> Result<T, Failure> {
         let why = "the request's timeout has passed; the change may still be made";
         let late = || Failure::new(ErrorCode::REQUEST_TIMED_OUT, why);
         if Instant::now() >= self.until {
             return Err(late());
         }
-        timeout_at(self.until, call).await.map_err(|_| late())
+        tokio::select! {
+            biased;
+            outcome = timeout_at(self.until, call) => outcome.map_err(|_| late()),
+            () = self.until_cut_off() => {
+                let why = "this broker does not reach the registry: ask another one. The change may still be made";
+                Err(Failure::new(ErrorCode::REQUEST_TIMED_OUT, why))
+            }
+        }
+    }
+
+    /// Returns once this node has had no way to the registry for a few checks. The others name another controller by then.
+    async fn until_cut_off(self) {
+        let fitness = self.cluster.node.fitness();
+        let mut checks = 0;
+        while checks < CUT_OFF_CHECKS {
+            sleep(CUT_OFF_POLL).await;
+            let is_cut_off = fitness.is_cut_off_from(REGISTRY_GROUP)
+                && fitness.leader_by_detour(REGISTRY_GROUP).is_none();
+            checks = if is_cut_off { checks + 1 } else { 0 };
+        }
     }
 
     /// The registry with every change that was acknowledged before.

@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes};
 use polyraft::Node;
 use polyraft_service::memory;
+use polyraft_service::mutation::Mutation;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::coop::unconstrained;
@@ -179,7 +180,8 @@ impl Frames {
                 Ok(Ok(_)) => heard = Instant::now(),
                 Err(_) => {}
             }
-            let is_contended = part.is_some_and(MemoryPart::is_contended);
+            let is_contended =
+                part.is_some_and(MemoryPart::is_contended) && !Mutation::StalledSendersKept.is_on();
             let allowed = if is_contended { CONTENDED_SILENCE_MAX } else { SILENCE_MAX };
             let earned = Duration::from_millis((1_000 * bytes.len() / BYTES_PER_SECOND_MIN) as u64);
             if bytes.len() < length

@@ -29,6 +29,8 @@ use crate::protocol::ErrorCode;
 const ASKED_AT_ONCE: usize = 64;
 /// The shortest and the longest time that a request's `timeout_ms` can mean.
 const TIMEOUTS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+/// Longest read of a partition that hangs. The other partitions of its request wait for it.
+const HUNG_READ_MAX: Duration = Duration::from_millis(50);
 
 /// The partitions of one node.
 pub struct Logs {
@@ -64,6 +66,10 @@ impl Logs {
         let tail = self.tails.get(topic.id(), index).ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
         let group =
             self.cluster.node.group_by_id(tail.group).ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
+        let group = match self.cluster.node.fitness().is_hung(tail.group) {
+            true => group.with_deadline(HUNG_READ_MAX),
+            false => group,
+        };
         let GroupStatus { role, term, .. } = group.status();
         let (is_leader, epoch) = (role == Role::Leader, leader_epoch(term));
         match known_epoch {

@@ -161,8 +161,9 @@ impl Logs {
         }
         let replica = replica?;
         let (group, tail, epoch) = (&replica.partition.group, replica.tail.clone(), replica.epoch);
-        let may_be_first =
-            BatchHeader::parse(&batch).is_some_and(|it| tail.first_batches.arrived(&it, epoch));
+        let may_be_first = BatchHeader::parse(&batch)
+            .is_some_and(|it| tail.first_batches.arrived(&it, epoch))
+            || Mutation::FirstBatchOvertaken.is_on();
         self.admit(target, group, batch.len())?;
         if !Mutation::RefusedBatchOvertaken.is_on() && !source.order.admits(open) {
             let advice = "an earlier batch for this partition was refused: send that again first";

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use polyraft_core::apply::feed::{Cursor, Page};
 use polyraft_core::error::ReadError;
 use polyraft_core::ids::{GroupId, LogIndex};
+use polyraft_core::mutation::Mutation;
 use polyraft_core::wire::ORDINAL_MAX;
 use polyraft_core::wire::message::Freshness;
 use prost::Message;
@@ -170,6 +171,7 @@ impl Feed {
 
     async fn next_page(&mut self) -> Result<Page, ReadError> {
         let asked = self.asked.0.get_mut().unwrap_or_else(PoisonError::into_inner);
+        asked.take_if(|_| Mutation::FeedAsksAgain.is_on());
         let page = asked.get_or_insert_with(|| {
             let (group, cursor) = (self.group.clone(), self.cursor);
             Box::pin(async move { group.page(cursor, LogIndex::new(cursor.index)).await })

@@ -70,18 +70,24 @@ async fn run(parts: Arc<NodeParts>, last: LastHealth) {
     ]
     .map(GaugeShare::new);
     let is_refusing = |group| parts.write_outage(group).is_some();
-    // A survey does not pass a faulty link.
-    let is_only_hidden = |group| {
+    // A survey passes neither a faulty link nor a hung reconciler.
+    let is_only_hidden = |group, lacks_answers: bool| {
         let has_faulty_links = parts.directory.fitness.conditions().faulty_links().next().is_some();
-        has_faulty_links && (parts.is_served_by_detour(group) || parts.outage(group).is_none())
+        (has_faulty_links || lacks_answers)
+            && (parts.is_served_by_detour(group) || parts.commits(group))
     };
     sleep(FIRST_AFTER).await;
     loop {
         let health = survey(&parts).await;
+        let lacks_answers = health.nodes.values().any(|node| node.is_up && !node.has_answered);
         let counts = [
             health.nodes.values().filter(|node| !node.is_up).count(),
             health.groups.values().filter(|group| group.lacks_replicas()).count(),
-            health.groups.iter().filter(|(id, it)| !it.has_quorum && !is_only_hidden(**id)).count(),
+            health
+                .groups
+                .iter()
+                .filter(|(id, it)| !it.has_quorum && !is_only_hidden(**id, lacks_answers))
+                .count(),
             health.groups.keys().filter(|group| is_refusing(**group)).count(),
         ];
         // A node that is no member any more sees nobody, and has nothing to say about the cluster.

@@ -70,21 +70,37 @@ impl Fitness<'_> {
     /// A service may then keep its clients, despite [`Self::is_cut_off_from`].
     ///
     /// It is the result of a read that is repeated every election timeout, or less often with hundreds of such groups.
-    /// `None` for a partition whose leader still reports to this node.
     pub fn leader_by_detour(self, group: GroupId) -> Option<(NodeId, Term)> {
         self.parts.leader_by_detour(group)
     }
 
-    /// False while `node`, which may be this one, has replicas that apply nothing or fall behind although others go on. They may
-    /// still count as in sync. A service that lets followers answer clients should not send them there.
+    /// False while `node`, which may be this one, has replicas that apply nothing or fall behind although others go on, and
+    /// while its heartbeats are missing. Its replicas may still count as in sync. A service that lets followers answer clients should not send them there.
     pub fn keeps_up(self, node: NodeId) -> bool {
-        self.parts.directory.fitness.conditions().keeps_up(node)
+        !self.parts.unheard_peers().contains(&node)
+            && self.parts.directory.fitness.conditions().keeps_up(node)
     }
 
     /// Tells all nodes that the partitions of topics of `kind` meet an obstacle here, or no longer. Leaders then move to voters
     /// without it. It lasts until the node stops.
     pub fn set_obstacle(self, kind: &str, obstacle: Obstacle, is_present: bool) {
         self.parts.directory.fitness.conditions().set_obstacle(kind, obstacle, is_present);
+    }
+
+    /// Tells all nodes which groups with replicas here have reached a quota of their service. The verdict on those that this
+    /// node leads is then [`Outage::AtQuota`]. Each call replaces the one before, and the first 4,096 groups count.
+    pub fn set_at_quota(self, groups: &[GroupId]) {
+        self.parts.directory.fitness.conditions().set_at_quota(groups.iter().copied());
+    }
+
+    /// Whether any node says that it leads this group, and that it hangs there. Far cheaper than [`Self::outage`].
+    pub fn is_hung(self, group: GroupId) -> bool {
+        self.parts.directory.fitness.conditions().is_hung(group)
+    }
+
+    /// Whether a group has no [outage](Self::outage), or only [`Outage::AtQuota`].
+    pub fn commits(self, group: GroupId) -> bool {
+        self.parts.commits(group)
     }
 
     /// Has the node set the obstacles of `kind` by its free space, for a service that stores bulk data. [`Obstacle::LowSpace`] begins

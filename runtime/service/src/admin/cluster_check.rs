@@ -74,7 +74,7 @@ fn outages_without(
     let fitness = node.fitness();
     let mut full = BTreeSet::new();
     let (mut without_space, mut without_leader) = (0, 0);
-    for group in groups.filter(|group| !stopped.is_empty() && fitness.outage(*group).is_none()) {
+    for group in groups.filter(|group| !stopped.is_empty() && fitness.commits(*group)) {
         match fitness.outage_without(group, stopped) {
             Some(Outage::NoSpace { nodes, .. }) => {
                 without_space += 1;

@@ -208,7 +208,7 @@ fn has_majority_in_sync(node: &Node, health: &ClusterHealth, id: GroupId) -> boo
     group.live.contains(&led.leader) && 2 * votes > group.voters.len()
 }
 
-/// Whether a group may only seem to lack its leader or its quorum, because of a faulty link between running nodes.
+/// Whether a group may only seem to lack its leader or its quorum, because the survey of a running node has failed.
 fn is_unseen(
     node: &Node,
     health: &ClusterHealth,
@@ -219,7 +219,12 @@ fn is_unseen(
     (group.leader.is_none() || !group.has_quorum)
         && group.voters.iter().any(is_hidden)
         && match outage {
-            None => !node.fitness().faulty_links().is_empty(),
+            None | Some(Outage::AtQuota) => {
+                // Its heartbeats come, so its reconciler may hang.
+                let is_heard = |voter| !node.fitness().unheard_peers().contains(voter);
+                !node.fitness().faulty_links().is_empty()
+                    || group.voters.iter().any(|voter| is_hidden(voter) && is_heard(voter))
+            }
             Some(outage) => *outage == Outage::Unknown,
         }
 }
@@ -381,7 +386,7 @@ impl HealthView {
         let sentence = |(id, group): (u64, &GroupView)| {
             if group.is_unseen {
                 return format!(
-                    "{} is partly hidden from this node by a faulty link",
+                    "{} is partly hidden from this node by a faulty link, or a node that does not answer",
                     group.label(id)
                 );
             }

@@ -32,7 +32,17 @@ fn node(id: u64, zones: u64) -> (NodeId, PlanNode) {
         (labels.zone, labels.rack) = ((id % zones).to_string(), (id % 5).to_string());
     }
     let (replicas_max, liveness) = (10_000, Liveness::Up);
-    (NodeId::new(id), PlanNode { labels, replicas_max, liveness, is_draining: false, disk: None })
+    (
+        NodeId::new(id),
+        PlanNode {
+            labels,
+            replicas_max,
+            liveness,
+            is_draining: false,
+            is_impaired: false,
+            disk: None,
+        },
+    )
 }
 
 fn filled(

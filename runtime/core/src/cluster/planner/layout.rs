@@ -46,6 +46,7 @@ pub struct Node {
     pub datacenter: usize,
     pub liveness: Liveness,
     pub is_draining: bool,
+    pub is_impaired: bool,
     /// How many more replicas it may get.
     pub room: usize,
     /// Of the replicas that leave it.
@@ -186,6 +187,7 @@ impl<'a> Layout<'a> {
                     && self.keeps_spread(group, [from, to], 0)
                     && group.members.contains(from)
                     && self.nodes[to].takes(group.bytes)
+                    && !self.would_depend_on_impaired(group, [from, to])
             }
             Resource::Leaders => {
                 group.members.voters.contains(&to)
@@ -195,6 +197,13 @@ impl<'a> Layout<'a> {
             }
         };
         fits && !group.is_frozen && !group.is_pinned_to(from)
+    }
+
+    /// Whether a voter's move to an impaired node leaves no majority on sound ones.
+    fn would_depend_on_impaired(&self, group: &Group<'_>, [from, to]: [usize; 2]) -> bool {
+        let voters = &group.members.voters;
+        let sound = voters.iter().filter(|&&node| node != from && !self.nodes[node].is_impaired);
+        self.nodes[to].is_impaired && voters.contains(&from) && 2 * sound.count() <= voters.len()
     }
 
     /// Whether a replica's move keeps the rule, and adds no overlap above the `ignored_bits`.
@@ -282,6 +291,7 @@ impl Node {
             datacenter,
             liveness: known.map_or(Liveness::Dead, |node| node.liveness),
             is_draining: known.is_some_and(|node| node.is_draining),
+            is_impaired: known.is_some_and(|node| node.is_impaired),
             room: known.map_or(0, |node| node.replicas_max),
             freed_bytes: 0,
             used_bytes: used.into(),

@@ -1,6 +1,6 @@
 //! Selection: the best nodes for one group, chosen one at a time.
 //!
-//! Nodes compare by tier, overlap with the voters so far, cost of the change, level, and a hash of group and node.
+//! Nodes compare by tier, whether a majority stays on sound nodes, overlap with the voters so far, cost of the change, level, and a hash of group and node.
 //! Promise: where the rule cannot be met, present replicas fill the gap.
 
 use super::layout::{Group, Layout, Members, Node, Resource};
@@ -25,7 +25,7 @@ pub fn select(
         let rank = rank(layout, group.topic, node, seed);
         candidates.push(Candidate { node, tier, overlap: 0, rank, is_member, may_vote });
     }
-    let mut selection = Selection { layout, rule, group, candidates };
+    let mut selection = Selection { layout, rule, group, candidates, impaired: 0 };
     let mut members = Members { voters: selection.voters(), learners: Vec::new() };
     for &(datacenter, count) in &rule.learners_in {
         members
@@ -55,6 +55,8 @@ struct Selection<'a> {
     rule: &'a Rule,
     group: &'a Group<'a>,
     candidates: Vec<Candidate>,
+    /// Impaired nodes that were taken.
+    impaired: usize,
 }
 
 struct Candidate {
@@ -98,6 +100,7 @@ impl Selection<'_> {
     fn take(&mut self, is_voter: bool, is_wanted: impl Fn(usize) -> bool) -> Option<usize> {
         let Self { layout, rule, .. } = *self;
         self.reserve_for_learners();
+        let needs_sound = is_voter && 2 * (self.impaired + 1) >= rule.voters;
         let (mut best, mut least) = (None, (u64::MAX, 0));
         for (position, candidate) in self.candidates.iter().enumerate() {
             let Candidate { node, tier, overlap, rank, may_vote, .. } = *candidate;
@@ -107,12 +110,17 @@ impl Selection<'_> {
             let overlap = if is_voter { overlap } else { 0 };
             let cost =
                 if candidate.is_member { self.cost(candidate, is_voter) } else { Cost::Copy };
-            let class = (u64::from(tier) << 56) | (overlap << 8) | cost as u64;
+            let is_risky = needs_sound && layout.nodes[node].is_impaired && !candidate.is_member;
+            let class = (u64::from(tier) << 56)
+                | (u64::from(is_risky) << 55)
+                | (overlap << 8)
+                | cost as u64;
             if (class, rank) < least {
                 (best, least) = (Some(position), (class, rank));
             }
         }
         let taken = self.candidates.swap_remove(best?).node;
+        self.impaired += usize::from(layout.nodes[taken].is_impaired);
         for candidate in &mut self.candidates {
             let (one, other) = (&layout.nodes[taken], &layout.nodes[candidate.node]);
             candidate.overlap += one.overlap(other);

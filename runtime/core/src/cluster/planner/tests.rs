@@ -29,6 +29,7 @@ fn join(cluster: &mut Cluster<'_>, words: &str) {
             replicas_max: usize::MAX,
             liveness: Liveness::Up,
             is_draining: false,
+            is_impaired: false,
             disk: None,
         };
         cluster.nodes.insert(NodeId::new(cluster.nodes.len() as u64 + 1), node);
@@ -513,4 +514,20 @@ fn a_learner_replaces_a_dead_voter_of_its_datacenter_if_no_other_node_can() {
     cluster.groups[0].assignment = plan(&cluster, Measure::Count).moves.remove(0).to;
     assert_eq!(cluster.groups[0].assignment.voters, on(&[1, 3, 4]).voters);
     assert_eq!(plan(&cluster, Measure::Count).moves, []);
+}
+
+#[test]
+fn no_group_comes_to_depend_on_an_impaired_node() {
+    for (voters, gets_replicas) in [(1, false), (2, false), (3, true)] {
+        let spread = Spread::voters(voters);
+        let mut cluster = filled("a a a", &spread, 24);
+        join(&mut cluster, "a");
+        node(&mut cluster, 4).is_impaired = true;
+        assert_eq!(copies(&plan(&cluster, Measure::Count).moves) > 0, gets_replicas, "{voters}");
+        create(&mut cluster, 2, &spread, 12).unwrap();
+        assert_eq!(replicas(&cluster)[3] > 0, gets_replicas, "{voters}");
+    }
+    let (mut alone, spread) = (cluster("a"), Spread::voters(1));
+    node(&mut alone, 1).is_impaired = true;
+    create(&mut alone, 1, &spread, 1).unwrap();
 }

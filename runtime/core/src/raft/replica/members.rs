@@ -23,6 +23,8 @@ use crate::wire::message::{Body, Envelope, RaftKind, RaftMessage};
 
 /// Election timeouts for which a [`VoterTest`] counts. Far longer than between two passes of the reconciler.
 const TESTED_TIMEOUTS: u64 = 60;
+/// The same after it was found unfinished. Its change may be withdrawn, and be asked for again after the next fault.
+const UNFINISHED_TIMEOUTS: u64 = 2;
 
 /// An empty entry that the next voters must store before a change.
 #[derive(Debug)]
@@ -30,7 +32,7 @@ pub(super) struct VoterTest {
     /// The term, the index of the configuration, and the next voters. It counts for no others.
     subject: (u64, LogIndex, BTreeSet<ReplicaId>),
     index: u64,
-    tick: u64,
+    end_tick: u64,
 }
 
 impl<W, R> Replica<W, R> {
@@ -48,22 +50,24 @@ impl<W, R> Replica<W, R> {
         if next == before || Mutation::NextVotersUntested.is_on() {
             return true;
         }
-        let (raft, lasts) = (&self.raft.raft, TESTED_TIMEOUTS * self.config.election_ticks);
+        let raft = &self.raft.raft;
         let subject = (raft.term, self.configuration.index, next);
-        let is_current = |it: &VoterTest| it.subject == subject && self.tick < it.tick + lasts;
-        if let Some(test) = self.voter_test.take().filter(|it| is_current(it)) {
+        let is_current = |it: &VoterTest| it.subject == subject && self.tick < it.end_tick;
+        if let Some(mut test) = self.voter_test.take().filter(|it| is_current(it)) {
             let has_stored = |id: &&ReplicaId| {
                 raft.prs().get(id.get()).is_some_and(|it| it.matched >= test.index)
             };
             let (.., next) = &subject;
             let has_passed = 2 * next.iter().filter(has_stored).count() > next.len();
+            test.end_tick = self.tick + UNFINISHED_TIMEOUTS * self.config.election_ticks;
             self.voter_test = (!has_passed).then_some(test);
             return has_passed;
         }
         let may_propose = self.refuse_proposal().is_none() && !raft.has_pending_conf();
         if may_propose && self.step_proposal(Entry::default()).is_ok() {
             let index = self.raft.raft.raft_log.last_index();
-            self.voter_test = Some(Box::new(VoterTest { subject, index, tick: self.tick }));
+            let end_tick = self.tick + TESTED_TIMEOUTS * self.config.election_ticks;
+            self.voter_test = Some(Box::new(VoterTest { subject, index, end_tick }));
         }
         false
     }

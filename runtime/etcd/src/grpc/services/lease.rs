@@ -61,7 +61,7 @@ impl Lease for LeaseService {
                     return Ok(Response::new(response));
                 }
                 // It has more keys than one command deletes.
-                Ok((AnswerKind::Swept(_), _)) => deletions::settled(keyspace.group()).await,
+                Ok((AnswerKind::Swept(_), _)) => deletions::settled(&keyspace).await,
                 Ok(_) => return Err(mismatched()),
                 // The leader has deleted the rest.
                 Err(status) if has_begun && status.code() == Code::NotFound => {

@@ -177,7 +177,7 @@ async fn tokens_are_checked_before_anything_is_proposed_and_stay_out_of_the_log(
 }
 
 #[tokio::test]
-async fn a_node_without_a_leader_gives_a_user_no_keys() {
+async fn a_node_without_a_leader_gives_a_user_only_its_status() {
     let [node, other] = Lone::pair().await;
     let root = secured(&node).await;
     let range = || json!({ "key": BASE64_STANDARD.encode("k"), "serializable": true });
@@ -188,8 +188,14 @@ async fn a_node_without_a_leader_gives_a_user_no_keys() {
         assert!(began.elapsed() < Duration::from_secs(60), "it keeps its leader");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    let answer = ask(&node, &root, "kv/range", range()).await;
-    assert!(answer.starts_with("HTTP/1.1 503"), "{answer}");
+    let (keys, hash, defragmented) = tokio::join!(
+        ask(&node, &root, "kv/range", range()),
+        ask(&node, &root, "maintenance/hashkv", json!({})),
+        ask(&node, &root, "maintenance/defragment", json!({})),
+    );
+    for answer in [keys, hash, defragmented] {
+        assert!(answer.starts_with("HTTP/1.1 503"), "{answer}");
+    }
     must(&node, &root, "maintenance/status", json!({})).await;
 }
 

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::protocol::api_versions::ApiVersionsRequest;
+use crate::protocol::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 use crate::protocol::metadata::MetadataRequest;
 use crate::protocol::sasl_authenticate::SaslAuthenticateRequest;
 use crate::protocol::sasl_handshake::SaslHandshakeRequest;
@@ -65,6 +66,11 @@ async fn a_node_that_is_cut_off_from_most_names_all_brokers_and_ends_the_connect
     assert_eq!(client.receive::<MetadataRequest>().await.brokers.len(), 3);
     let end = timeout(Duration::from_secs(25), client.0.read(&mut [0])).await.unwrap();
     assert_eq!(end.expect("a reset might lose answers"), 0);
+    // An admin request does not wait for its timeout.
+    let topics = vec![DeleteTopicState { name: Some("t".into()), topic_id: 0 }];
+    let request = DeleteTopicsRequest { topics, timeout_ms: 20_000, ..Default::default() };
+    let refused = brokers.connect(1).await.call(&request).await.responses.remove(0);
+    assert!(refused.error_message.is_some_and(|it| it.contains("ask another one")));
 }
 
 #[tokio::test]

@@ -55,6 +55,15 @@ async fn only_a_batch_that_a_retry_would_double_holds_up_its_connection() {
     assert_eq!(idempotent.produced().await, Ok(0), "the other partition");
     let mut retrying = brokers.connect(1).await;
     assert_eq!(retrying.produce(-1, numbered.clone()).await, Err(ErrorCode::KAFKA_STORAGE_ERROR));
+    // An offset beyond the known end needs a read. Ten would take 50 s with the usual deadline.
+    let fetches = async {
+        for _ in 0..10 {
+            let response = retrying.call(&fetch(&[1, 0], 1 << 20)).await;
+            let codes = response.responses[0].partitions.iter().map(|it| it.error_code);
+            assert!(codes.eq([ErrorCode::NOT_LEADER_OR_FOLLOWER, ErrorCode::NONE]));
+        }
+    };
+    timeout(Duration::from_secs(15), fetches).await.expect("the other partition waits");
     // Long enough for an early answer to the plain batch.
     tokio::time::sleep(Duration::from_secs(2)).await;
 

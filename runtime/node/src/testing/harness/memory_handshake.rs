@@ -71,6 +71,8 @@ impl Endpoint {
         let seen = self.seen(other.parts.node);
         let (knows, knows_later) = (seen.map(|it| it.mark.data), other.hello.is_older_than(seen));
         let (address, has_groups) = (format!("node-{node}:1"), self.has_groups());
-        other.events.on_caller(Caller { node, address, has_groups, knows, knows_later });
+        if other.events.on_caller(Caller { node, address, has_groups, knows, knows_later }) {
+            self.events.on_removed(other.parts.node);
+        }
     }
 }
