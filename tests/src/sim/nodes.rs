@@ -10,6 +10,7 @@
 //! Promise: the same seed gives the same run. A panic that no fault asked for is a failure.
 //! Not here: the core alone, which is a hundred times as fast ([`super::core`]); LMDB and QUIC.
 
+mod absence;
 mod backup;
 mod bootstrap;
 mod careless;
@@ -19,6 +20,7 @@ mod damage;
 mod disasters;
 mod faults;
 mod files;
+mod filler;
 mod lasting;
 mod members;
 mod network;
@@ -28,6 +30,7 @@ mod sessions;
 mod snapshots;
 mod stores;
 mod topics;
+mod waits;
 mod world;
 
 use std::cell::RefCell;
@@ -70,6 +73,10 @@ pub enum Workload {
     Damage,
     /// One node is half broken, and clients are judged meanwhile.
     Lasting,
+    /// A node is away while the others write on, or remove it.
+    Absence,
+    /// Cancelled polls, slow answers, and the first calls after a restart.
+    Waits,
     /// Kafka's service and its clients, under short faults and a lasting one.
     Kafka,
     /// The same for etcd's.
@@ -78,7 +85,7 @@ pub enum Workload {
 
 impl Workload {
     /// All of them.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 16] = [
         Self::Faults,
         Self::Bootstrap,
         Self::Snapshots,
@@ -91,6 +98,8 @@ impl Workload {
         Self::Files,
         Self::Damage,
         Self::Lasting,
+        Self::Absence,
+        Self::Waits,
         Self::Kafka,
         Self::Etcd,
     ];
@@ -180,6 +189,8 @@ impl Run {
                 Workload::Comparisons => Box::pin(comparisons::play(self)).await,
                 Workload::Damage => Box::pin(damage::play(self)).await,
                 Workload::Lasting => Box::pin(lasting::play(self)).await,
+                Workload::Absence => Box::pin(absence::play(self)).await,
+                Workload::Waits => Box::pin(waits::play(self)).await,
                 Workload::Kafka => Box::pin(services::play::<services::Kafka>(self)).await,
                 Workload::Etcd => Box::pin(services::play::<services::Etcd>(self)).await,
                 Workload::Sessions => Box::pin(sessions::play(self)).await,

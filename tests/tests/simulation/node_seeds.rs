@@ -173,13 +173,27 @@ fn clients_go_on_while_a_node_is_half_broken() {
 }
 
 #[test]
+fn an_absent_node_fills_no_disk_and_a_removed_one_takes_no_write() {
+    let needed = ["logs cut", "logs kept", "knows its removal", "waits for peers"];
+    assert_holds(Workload::Absence, 12, &needed);
+}
+
+#[test]
+fn a_caller_that_waits_costs_no_other() {
+    assert_holds(Workload::Waits, 10, &["polls cancelled", "answers delayed", "all restarted"]);
+}
+
+#[test]
 fn kafkas_clients_lose_nothing_and_go_on() {
-    assert_holds(Workload::Kafka, 15, &["held up", "refused", "joined", "removed user refused"]);
+    let needed =
+        ["held up", "refused", "joined", "removed user refused", "new producer", "senders stalled"];
+    assert_holds(Workload::Kafka, 15, &needed);
 }
 
 #[test]
 fn etcds_clients_lose_nothing_and_go_on() {
-    assert_holds(Workload::Etcd, 15, &["held up", "watch ended", "watcher", "locker"]);
+    let needed = ["held up", "watch ended", "watcher", "locker", "removed user refused"];
+    assert_holds(Workload::Etcd, 15, &needed);
 }
 
 #[test]

@@ -182,6 +182,10 @@ impl Lasting {
                 assert_eq!(read, Ok(()), "n{node} cannot read g{group}");
                 let outage = self.world.node(node).api.fitness().outage(group);
                 assert_eq!(outage, None, "the verdict of n{node} on g{group}, which serves");
+                let fitness = self.world.node(node).api.fitness();
+                let has_route =
+                    !fitness.is_cut_off_from(group) || fitness.leader_by_detour(group).is_some();
+                assert!(has_route, "services send the clients of g{group} away from n{node}");
             }
             self.world.pass(1_000).await;
             assert_eq!(self.terms(), terms, "leaders keep changing");

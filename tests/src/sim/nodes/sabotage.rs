@@ -120,6 +120,19 @@ impl Sabotage {
         Self::Code(Mutation::HungActorsIgnored),
     ];
 
+    const OF_ABSENCE: &[Self] = &[
+        Self::Code(Mutation::LogBudgetIgnored),
+        Self::Code(Mutation::OwnRemovalForgotten),
+        Self::Code(Mutation::LoneStartServes),
+    ];
+
+    const OF_WAITS: &[Self] = &[
+        Self::Code(Mutation::LongPollsCounted),
+        Self::Code(Mutation::FeedAsksAgain),
+        Self::Code(Mutation::ResendLosesAnswer),
+        Self::Code(Mutation::RegistryAskedOnce),
+    ];
+
     const OF_KAFKA: &[Self] = &[
         Self::Service(ServiceMutation::FullDisksIgnored),
         Self::Service(ServiceMutation::RefusedBatchOvertaken),
@@ -128,6 +141,9 @@ impl Sabotage {
         Self::Service(ServiceMutation::DuplicatesAppended),
         Self::Service(ServiceMutation::AppendTimeFalls),
         Self::Service(ServiceMutation::GenerationIgnored),
+        Self::Service(ServiceMutation::StalledSendersKept),
+        Self::Service(ServiceMutation::FirstBatchOvertaken),
+        Self::Code(Mutation::OutagesUnreported),
         Self::Code(Mutation::StuckReplicaKept),
         Self::Code(Mutation::BrokenLinksIgnored),
         Self::Code(Mutation::ObstaclesIgnored),
@@ -141,9 +157,19 @@ impl Sabotage {
         Self::Service(ServiceMutation::StreamsOutliveLeader),
         Self::Service(ServiceMutation::NoRedirect),
         Self::Service(ServiceMutation::ReadsAreLocal),
+        Self::Service(ServiceMutation::UsersNeverAge),
         Self::Code(Mutation::StuckReplicaKept),
         Self::Code(Mutation::BrokenLinksIgnored),
         Self::Code(Mutation::BypassesUntold),
+    ];
+
+    const OF_SESSIONS: &[Self] = &[
+        Self::Code(Mutation::DuplicatesApplied),
+        Self::Code(Mutation::ExpiredSessionAccepted),
+        Self::Code(Mutation::TermIgnored),
+        Self::Code(Mutation::RejectedChangesKept),
+        Self::SessionsNotSent,
+        Self::FeedNotSent,
     ];
 
     const OF_DISASTERS: &[Self] = &[
@@ -215,16 +241,11 @@ impl Sabotage {
             Workload::Comparisons => &[Code(Mutation::EntriesMixed)],
             Workload::Damage => Self::OF_DAMAGE,
             Workload::Lasting => Self::OF_LASTING,
+            Workload::Absence => Self::OF_ABSENCE,
+            Workload::Waits => Self::OF_WAITS,
             Workload::Kafka => Self::OF_KAFKA,
             Workload::Etcd => Self::OF_ETCD,
-            Workload::Sessions => &[
-                Code(Mutation::DuplicatesApplied),
-                Code(Mutation::ExpiredSessionAccepted),
-                Code(Mutation::TermIgnored),
-                Code(Mutation::RejectedChangesKept),
-                SessionsNotSent,
-                FeedNotSent,
-            ],
+            Workload::Sessions => Self::OF_SESSIONS,
         }
     }
 

@@ -36,6 +36,8 @@ const SETTLE_TIMEOUTS: u64 = 25;
 const WINDOW_MS: u64 = 3_000;
 const WINDOWS: usize = 3;
 const SHORT_FAULTS: usize = 6;
+/// After which no node may let a removed user in.
+const USERS_AGE_MAX: Duration = Duration::from_secs(10);
 /// A clock that differs by less than 5 s is stamped.
 const RIGHT_ENOUGH: Fault = Fault::WrongClock(4_000);
 
@@ -74,7 +76,7 @@ pub(super) trait Simulated {
     async fn begin(&mut self, world: &mut World) -> Vec<GroupId>;
 
     /// A fault on `victim` has just begun, and leaves a majority.
-    fn on_lasting_fault(&mut self, _victim: NodeId, _sound: NodeId) {}
+    fn on_lasting_fault(&mut self, victim: NodeId, sound: NodeId);
 
     /// Compares what is stored with what clients were told. They have ended.
     async fn check(&mut self);
@@ -93,6 +95,7 @@ pub(super) fn can_show(sabotage: Sabotage, seed: u64) -> bool {
         Sabotage::Code(Mutation::StuckReplicaKept | Mutation::BypassesUntold) => Fault::StuckApply,
         Sabotage::Code(Mutation::BrokenLinksIgnored) => Fault::BrokenLink,
         Sabotage::Code(Mutation::ObstaclesIgnored) => Fault::NoListener,
+        Sabotage::Code(Mutation::OutagesUnreported) => Fault::AllCutOff,
         _ => return true,
     };
     fault_of(seed) == needed

@@ -102,6 +102,11 @@ impl Clients {
     /// Runs a client whose progress is judged, and whose end is waited for.
     pub fn spawn(self: &Rc<Self>, client: Client, work: impl Future<Output = ()> + 'static) {
         self.steps.borrow_mut().insert(client, 0);
+        self.spawn_unjudged(work);
+    }
+
+    /// The same for one that need not get ahead.
+    pub fn spawn_unjudged(self: &Rc<Self>, work: impl Future<Output = ()> + 'static) {
         self.running.update(|running| running + 1);
         let clients = self.clone();
         actix::spawn(async move {

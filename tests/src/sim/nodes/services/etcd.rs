@@ -1,10 +1,11 @@
-//! etcd's service in the simulator: a counter, watchers and a lock, through every node.
+//! etcd's service in the simulator: a counter, watchers and a lock, through every node, and a user who is removed.
 //!
 //! Clients call the routes of the client port as gRPC, without HTTP/2 in between.
 
 mod counter;
 mod lock;
 mod rotator;
+mod users;
 mod watcher;
 
 use std::cell::{Cell, RefCell};
@@ -19,8 +20,10 @@ use polyraft_etcd::{Compactor, Keyspaces, Lessor, client_routes};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tonic::service::Routes;
+use tonic::service::interceptor::InterceptedService;
 use tonic::{Code, Status};
 
+use self::users::{Certificate, ROOT};
 use super::Simulated;
 use super::clients::{Client, Clients, REQUEST_TIMEOUT};
 use super::tasks::Tasks;
@@ -30,6 +33,8 @@ use crate::sim::nodes::world::{FIRST, World};
 /// Nothing is recorded in it.
 static METRICS: LazyLock<PrometheusHandle> =
     LazyLock::new(|| PrometheusBuilder::new().build_recorder().handle());
+
+type Connection = InterceptedService<Routes, Certificate>;
 
 /// A node's client port.
 #[derive(Clone)]
@@ -42,6 +47,7 @@ struct Port {
 /// What the clients of one run share.
 struct Shared {
     clients: Rc<Clients>,
+    has_users: bool,
     ports: RefCell<BTreeMap<NodeId, Port>>,
     /// The revision at which the counter got each value, as clients were told.
     revisions: RefCell<BTreeMap<u64, i64>>,
@@ -75,17 +81,28 @@ impl Shared {
         self.ports.borrow().get(&node).cloned().ok_or(Status::unavailable("nothing listens"))
     }
 
-    /// A call with the network's delays. One that is held up is delivered after its client has given up.
     async fn call<T: 'static>(
         &self,
         node: NodeId,
-        call: impl AsyncFnOnce(Routes) -> Result<tonic::Response<T>, Status> + 'static,
+        call: impl AsyncFnOnce(Connection) -> Result<tonic::Response<T>, Status> + 'static,
+    ) -> Result<T, Status> {
+        self.call_as(ROOT, node, call).await
+    }
+
+    /// A call with the network's delays. One that is held up is delivered after its client has given up.
+    async fn call_as<T: 'static>(
+        &self,
+        user: &'static str,
+        node: NodeId,
+        call: impl AsyncFnOnce(Connection) -> Result<tonic::Response<T>, Status> + 'static,
     ) -> Result<T, Status> {
         let (port, latency) = (self.port(node)?, self.clients.latency);
+        let certificate = Certificate(self.has_users.then_some(user));
+        let connection = InterceptedService::new(port.routes.clone(), certificate);
         let held_up = self.clients.hold_up();
         let delivered = async move {
             sleep(latency + held_up).await;
-            let answer = port.unless_ended(call(port.routes.clone())).await;
+            let answer = port.unless_ended(call(connection)).await;
             sleep(latency).await;
             answer
         };
@@ -123,7 +140,8 @@ impl Simulated for Etcd {
 
     fn new(clients: Rc<Clients>) -> Self {
         let (ports, revisions, holder, leases) = Default::default();
-        let shared = Rc::new(Shared { clients, ports, revisions, holder, leases });
+        let has_users = clients.below(2) == 0;
+        let shared = Rc::new(Shared { clients, has_users, ports, revisions, holder, leases });
         Self { shared, lessor: Arc::default() }
     }
 
@@ -152,6 +170,9 @@ impl Simulated for Etcd {
 
     async fn begin(&mut self, _: &mut World) -> Vec<GroupId> {
         let (shared, clients) = (&self.shared, &self.shared.clients);
+        if shared.has_users {
+            users::enable(shared, clients.any_node()).await;
+        }
         for node in clients.nodes() {
             let client =
                 |role, home, writes| Client { role, number: node.get() as u8, home, writes };
@@ -165,6 +186,12 @@ impl Simulated for Etcd {
         let rotator = Client { role: "rotator", number: 1, home: None, writes: true };
         clients.spawn(rotator, rotator::run(shared.clone(), rotator));
         vec![FIRST]
+    }
+
+    fn on_lasting_fault(&mut self, victim: NodeId, sound: NodeId) {
+        if self.shared.has_users {
+            self.shared.clients.spawn_unjudged(users::remove(self.shared.clone(), victim, sound));
+        }
     }
 
     async fn check(&mut self) {

@@ -4,8 +4,10 @@
 
 mod consumer;
 mod link;
+mod newcomer;
 mod producer;
 mod records;
+mod stalled_senders;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -21,18 +23,18 @@ use tokio::time::{Instant, sleep};
 
 use self::link::Link;
 use self::records::Told;
-use super::Simulated;
 use super::clients::{Client, Clients, RETRY_PAUSE};
 use super::tasks::Tasks;
+use super::{SETTLE_TIMEOUTS, Simulated, USERS_AGE_MAX};
 use crate::harness::memory_node::{MemoryNode, ServiceMachines};
 use crate::sim::nodes::world::World;
 
 const TOPIC: &str = "t";
 const PARTITIONS: i32 = 2;
+/// One with idempotence and one without, for each partition.
+const PRODUCERS: u8 = 2 * PARTITIONS as u8;
 const USER: &str = "app";
 const REMOVED_USER: &str = "former";
-/// After which no node may let a removed user in.
-const USERS_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// What the clients of one run share.
 struct Shared {
@@ -113,19 +115,29 @@ impl Simulated for Kafka {
             shared.set_user(first, user, true).await;
         }
         let client = |role, number, writes| Client { role, number, home: None, writes };
-        for number in 0..2 * PARTITIONS as u8 {
+        for number in 0..PRODUCERS {
             let client = client("producer", number, true);
             shared.clients.spawn(client, producer::run(shared.clone(), client));
         }
         for client in (0..PARTITIONS as u8).map(|number| client("consumer", number, false)) {
             shared.clients.spawn(client, consumer::run(shared.clone(), client));
         }
+        for node in shared.clients.nodes() {
+            shared.clients.spawn_unjudged(newcomer::run(shared.clone(), node));
+        }
         let registry = api.read_metadata().await.expect("every node runs");
         (0..PARTITIONS as u32).filter_map(|index| registry.partition(&topic, index)).collect()
     }
 
-    /// Removes a user, who goes on calling the victim.
+    /// Removes a user, who goes on calling the victim. Later some clients of the sound node stall.
     fn on_lasting_fault(&mut self, victim: NodeId, sound: NodeId) {
+        if self.shared.clients.below(3) == 0 {
+            let stall = stalled_senders::run(self.shared.clone(), sound);
+            self.shared.clients.spawn_unjudged(async {
+                sleep(Duration::from_secs(SETTLE_TIMEOUTS)).await;
+                stall.await;
+            });
+        }
         let shared = self.shared.clone();
         actix::spawn(async move {
             if shared.has_users {

@@ -84,13 +84,16 @@ impl Link {
         let mut frame = BytesMut::new();
         frame.put_u32(body.len() as u32);
         frame.put(body);
+        self.send_bytes(frame.into());
+    }
+
+    pub fn send_bytes(&mut self, bytes: Bytes) {
         if self.open.is_none() {
             self.open = self.connect();
         }
         let clients = &self.shared.clients;
         if let Some((requests, _)) = &self.open {
-            let _ =
-                requests.send((Instant::now() + clients.latency + clients.hold_up(), frame.into()));
+            let _ = requests.send((Instant::now() + clients.latency + clients.hold_up(), bytes));
         }
     }
 

@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::{InitProducerIdRequest, ProduceRequest, ProduceResponse};
@@ -17,7 +18,7 @@ use super::records::Record;
 use super::{Shared, USER, is_retried};
 use crate::sim::nodes::services::clients::{Client, REQUEST_TIMEOUT, RETRY_PAUSE};
 
-const VERSION: i16 = 9;
+pub const VERSION: i16 = 9;
 const IN_FLIGHT_MAX: usize = 5;
 /// Batches of one id.
 const BATCHES_PER_ID: u32 = 20;
@@ -50,13 +51,23 @@ pub async fn run(shared: Rc<Shared>, client: Client) {
     }
 }
 
+pub async fn new_id(link: &mut Link) -> Option<i64> {
+    let request = InitProducerIdRequest::default().with_transactional_id(None);
+    Some(link.call(4, &request).await.filter(|it| it.error_code == 0)?.producer_id.0)
+}
+
+pub fn request(partition: i32, batch: Bytes) -> ProduceRequest {
+    let data =
+        vec![PartitionProduceData::default().with_index(partition).with_records(Some(batch))];
+    let topics = vec![TopicProduceData::default().with_name(topic()).with_partition_data(data)];
+    ProduceRequest::default().with_acks(-1).with_timeout_ms(TIMEOUT_MS).with_topic_data(topics)
+}
+
 impl Producer {
     /// Sends until something fails, or all batches of its id are acknowledged.
     async fn attempt(&mut self) -> Option<()> {
         if self.next.is_idempotent() && self.id < 0 {
-            let request = InitProducerIdRequest::default().with_transactional_id(None);
-            let answer = self.link.call(4, &request).await.filter(|it| it.error_code == 0)?;
-            self.id = answer.producer_id.0;
+            self.id = new_id(&mut self.link).await?;
         }
         self.link.find_leader(self.next.partition()).await?;
         let again = self.open.iter().filter(|(_, is_acknowledged)| !is_acknowledged);
@@ -102,11 +113,7 @@ impl Producer {
 
     fn send(&mut self, record: Record) {
         let sequence = if self.id < 0 { -1 } else { (record.number % BATCHES_PER_ID) as i32 };
-        let data = PartitionProduceData::default().with_index(record.partition());
-        let data = vec![data.with_records(Some(record.batch(self.id, sequence)))];
-        let topics = vec![TopicProduceData::default().with_name(topic()).with_partition_data(data)];
-        let request = ProduceRequest::default().with_acks(-1).with_timeout_ms(TIMEOUT_MS);
-        self.link.send(VERSION, &request.with_topic_data(topics));
+        self.link.send(VERSION, &request(record.partition(), record.batch(self.id, sequence)));
         self.in_flight.push_back((record, Instant::now() + REQUEST_TIMEOUT));
     }
 

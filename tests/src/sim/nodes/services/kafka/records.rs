@@ -41,7 +41,7 @@ impl Record {
     }
 
     pub fn partition(self) -> i32 {
-        i32::from(self.producer / 2)
+        i32::from(self.producer / 2) % super::PARTITIONS
     }
 
     /// A batch of its own. Without idempotence the id and the sequence are -1.
