@@ -18,6 +18,7 @@ use bytes::Bytes;
 use polyraft::{Applied, GroupHandle, GroupId, Pipeline, ProposeError};
 use tokio::time::Instant;
 
+use crate::partition::ConnectionId;
 use crate::protocol::ErrorCode;
 
 /// A retry is sent this long after the last refusal at least. Clients wait 80 ms or more, unless told otherwise.
@@ -34,6 +35,7 @@ const CLOSED_PARTITIONS_MAX: usize = 4_000;
 /// The partitions that one connection writes to.
 #[derive(Default)]
 pub struct ProduceOrder {
+    pub connection: ConnectionId,
     /// By the hash of the topic's name: a topic that is unknown for one batch may be known for the next.
     partitions: HashMap<(u64, i32), Arc<Mutex<Partition>>>,
     /// How many were left when the idle ones were last forgotten.

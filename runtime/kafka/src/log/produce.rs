@@ -22,7 +22,7 @@ use super::order::{OpenBatch, ProduceOrder};
 use super::{Logs, Replica, code_of_proposal, deadline, known_in, topic};
 use crate::cluster::Cluster;
 use crate::metrics::METERS;
-use crate::partition::{AppendMode, IN_FLIGHT_BYTES_MAX, Outcome, Query, Roll, Tail};
+use crate::partition::{AppendMode, ConnectionId, IN_FLIGHT_BYTES_MAX, Outcome, Query, Roll, Tail};
 use crate::protocol::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use crate::protocol::produce::*;
 use crate::protocol::{ApiKey, ErrorCode};
@@ -161,8 +161,9 @@ impl Logs {
         }
         let replica = replica?;
         let (group, tail, epoch) = (&replica.partition.group, replica.tail.clone(), replica.epoch);
+        let connection = source.order.connection;
         let may_be_first = BatchHeader::parse(&batch)
-            .is_some_and(|it| tail.first_batches.arrived(&it, epoch))
+            .is_some_and(|it| tail.first_batches.arrived(&it, epoch, connection))
             || Mutation::FirstBatchOvertaken.is_on();
         self.admit(target, group, batch.len())?;
         if !Mutation::RefusedBatchOvertaken.is_on() && !source.order.admits(open) {
@@ -210,7 +211,7 @@ impl Logs {
             if matches!(applied, Err(ProposeError::Overloaded { .. })) {
                 sleep(OVERLOAD_PAUSE).await;
             }
-            Ok(appended(&applied?, &header, is_log_time, (&tail, epoch)))
+            Ok(appended(&applied?, &header, is_log_time, (&tail, epoch), connection))
         }))
     }
 
@@ -367,12 +368,13 @@ fn appended(
     header: &BatchHeader,
     is_log_time: bool,
     (tail, epoch): (&Tail, i32),
+    connection: ConnectionId,
 ) -> Appended {
     let answer: &[u8] = applied.response.body();
     let outcome = Outcome::decode(answer)
         .map_err(|_| refusal(ErrorCode::UNKNOWN_SERVER_ERROR, String::from_utf8_lossy(answer)))?;
     if outcome.error == i32::from(ErrorCode::UNKNOWN_PRODUCER_ID.0) {
-        tail.first_batches.refused(header, epoch);
+        tail.first_batches.refused(header, epoch, connection);
         let advice =
             "the producer is new here, and its sequence is not 0: send its oldest batch again";
         // Every client retries this code, in order.

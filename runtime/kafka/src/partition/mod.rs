@@ -22,6 +22,7 @@ use polyraft::{GroupHandle, ReadError};
 use prost::Message;
 
 pub use self::commands::{AppendMode, Outcome, Roll, Trim};
+pub use self::first_batches::ConnectionId;
 pub use self::index::{Answer, Place, Query};
 pub use self::machine::PartitionMachine;
 use self::rows::INDEX_INTERVAL_BYTES;

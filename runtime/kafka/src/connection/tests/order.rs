@@ -39,6 +39,19 @@ async fn a_second_batch_does_not_overtake_a_first_one_that_meets_other_leaders()
 }
 
 #[tokio::test]
+async fn a_copy_on_an_older_connection_is_no_retry_of_a_refused_batch() {
+    let brokers = Brokers::start(1, false, |it| it).await;
+    let (mut abandoned, mut live) = (brokers.lead(1, 0).await, brokers.connect(1).await);
+    assert_eq!(abandoned.produce(1, record(b"it is open")).await, Ok(0));
+    let second = || batch(Some((7, 0, 1)), &[(1, b"x")]);
+    for client in [&mut live, &mut abandoned] {
+        assert_eq!(client.produce(-1, second()).await, Err(ErrorCode::NOT_LEADER_OR_FOLLOWER));
+    }
+    let mut renewed = brokers.connect(1).await;
+    assert_eq!(renewed.produce(-1, second()).await, Ok(1), "a client begins with its oldest batch");
+}
+
+#[tokio::test]
 async fn append_times_never_fall_however_long_a_batch_waits() {
     let shape = |it: TopicSpec| it.setting("message.timestamp.type", "LogAppendTime");
     let brokers = Brokers::start(1, false, shape).await;
