@@ -8,6 +8,7 @@ mod newcomer;
 mod producer;
 mod records;
 mod stalled_senders;
+mod waiting_reader;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -129,8 +130,15 @@ impl Simulated for Kafka {
         (0..PARTITIONS as u32).filter_map(|index| registry.partition(&topic, index)).collect()
     }
 
-    /// Removes a user, who goes on calling the victim. Later some clients of the sound node stall.
+    /// Removes a user, who goes on calling the victim, where readers wait too. Later some clients of the sound node stall.
     fn on_lasting_fault(&mut self, victim: NodeId, sound: NodeId) {
+        for partition in 0..PARTITIONS {
+            self.shared.clients.spawn_unjudged(waiting_reader::run(
+                self.shared.clone(),
+                victim,
+                partition,
+            ));
+        }
         if self.shared.clients.below(3) == 0 {
             let stall = stalled_senders::run(self.shared.clone(), sound);
             self.shared.clients.spawn_unjudged(async {

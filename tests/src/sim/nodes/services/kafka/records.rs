@@ -78,6 +78,12 @@ impl Told {
         assert_eq!(before, record, "two records at offset {offset}");
     }
 
+    /// The offset behind the last record that anyone was told of.
+    pub fn end(&self, partition: i32) -> i64 {
+        let mut known = self.records.range((partition, 0)..(partition + 1, 0));
+        known.next_back().map_or(0, |((_, offset), _)| offset + 1)
+    }
+
     pub fn check(&self, partition: i32, log: &[Stored]) {
         for ((_, offset), record) in self.records.range((partition, 0)..(partition + 1, 0)) {
             let found = log.get(*offset as usize).map(|(record, _)| record);
