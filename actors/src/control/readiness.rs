@@ -92,7 +92,7 @@ fn reasons(parts: &NodeParts, counts: fn(GroupId) -> bool) -> Vec<String> {
     reasons
 }
 
-/// Among those of which a node has one.
+/// The names of the node's own actors that hang. Groups' actors and links are reported elsewhere.
 fn hung_actors(parts: &NodeParts) -> impl Iterator<Item = &'static str> {
     let cluster = &parts.slots.cluster;
     let log_hang = parts.slots.disk.log_writer_hang.lasts(parts.clock.now());

@@ -85,7 +85,7 @@ pub struct NodeCondition {
     pub has_bypasses: bool,
     /// Up to [`HUNG_GROUPS_MAX`] groups that it leads, whose machines have hung for several election timeouts.
     pub hung: BTreeSet<GroupId>,
-    /// As many groups with replicas there that have reached their service's quota.
+    /// Up to [`HUNG_GROUPS_MAX`] of its groups that have reached their service's quota.
     pub at_quota: BTreeSet<GroupId>,
 }
 

@@ -34,7 +34,7 @@ pub struct Retention {
 const MARKS_PER_CAP: u64 = 16;
 /// A share may be a few entries only, and each mark leads to a compaction.
 const MARKS_PER_SHARE: u64 = 2;
-/// Older entries that one known entry stands for at most, where other logs are cut for the result. It may be unusually large.
+/// The estimate for older entries is at most this many times the known bytes. Otherwise one large entry could get other logs cut.
 const ESTIMATED_PER_KNOWN: u64 = 16;
 
 /// The bounds of one log's compaction; both only grow.

@@ -4,7 +4,7 @@
 //! feed, stream ─Notice→ [outbox] ─→ responses
 //! ```
 //!
-//! Promise: events of [`BYTES_MAX`] bytes wait at most, or those of one read if they are more.
+//! Promise: events of [`BYTES_MAX`] bytes wait at most, or those of one read if they are more. One more read may be on its way.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -106,7 +106,7 @@ impl Outbox {
         BYTES_MAX - self.room.available_permits()
     }
 
-    /// Waits until the client has taken its backlog, and what its other watchers have read. Nothing is read for one that has stalled.
+    /// Waits until the client has taken its backlog, and what its other watchers have read. A small backlog is not waited for.
     pub async fn read_alone(&self) -> Option<OwnedSemaphorePermit> {
         let alone = self.reading.clone().acquire_owned().await.ok();
         if self.backlog() > SMALL_BYTES as usize {

@@ -93,7 +93,7 @@ impl Fitness<'_> {
         self.parts.directory.fitness.conditions().set_at_quota(groups.iter().copied());
     }
 
-    /// Whether any node says that it leads this group, and that it hangs there. Far cheaper than [`Self::outage`].
+    /// Whether any node says that it leads this group, and that it hangs there.
     pub fn is_hung(self, group: GroupId) -> bool {
         self.parts.directory.fitness.conditions().is_hung(group)
     }

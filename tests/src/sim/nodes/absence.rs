@@ -1,7 +1,7 @@
 //! Workload: a node is away for long, while the others write on or remove it.
 //!
 //! ```text
-//! writes:  few or many busy groups → the others' logs stay within their budget → it returns, and catches up
+//! writes:  few or many busy groups → the others' logs stay within twice their budget → it returns, and catches up
 //! removal: it is a group's only voter → it starts again and again, in reach or not → it acknowledges nothing
 //! ```
 

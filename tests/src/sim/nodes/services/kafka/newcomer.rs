@@ -1,4 +1,4 @@
-//! New idempotent producers, one after the other, whose metadata is stale: they keep to one node, whoever leads.
+//! A series of new idempotent producers with stale metadata. They send to one node, even while another one leads.
 //!
 //! Each sends two batches in their order, until both are acknowledged. So a node may become the leader between the two.
 
