@@ -326,8 +326,8 @@ pub(crate) fn lock_shared(dir: &Path) -> Result<Option<DirectoryLock>, IdentityE
 }
 
 fn take_lock(dir: &Path, file: File, how: FlockOperation) -> Result<DirectoryLock, IdentityError> {
-    match rustix::fs::flock(&file, how) {
-        Ok(()) => Ok(DirectoryLock { _file: file }),
+    match DirectoryLock::take(file, how) {
+        Ok(lock) => Ok(lock),
         Err(Errno::WOULDBLOCK) => Err(IdentityError::Locked { dir: dir.into() }),
         Err(errno) => Err(io_error(&dir.join("lock"), errno.into())),
     }

@@ -13,7 +13,9 @@ use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use polyraft_core::failpoint::{self, Step};
-use rustix::fs::{FlockOperation, flock};
+use rustix::fs::FlockOperation;
+
+use crate::directory_lock::DirectoryLock;
 
 /// The folder of the copies. They are kept if it exists.
 pub(super) const COPIES: &str = "copies";
@@ -131,10 +133,8 @@ fn copy_of(dir: &Path, name: &str) -> PathBuf {
 }
 
 /// Keeps [`mend`] from putting back what another thread has just replaced.
-fn lock(dir: &Path) -> io::Result<File> {
-    let folder = File::open(dir)?;
-    flock(&folder, FlockOperation::LockExclusive)?;
-    Ok(folder)
+fn lock(dir: &Path) -> io::Result<DirectoryLock> {
+    Ok(DirectoryLock::take(File::open(dir)?, FlockOperation::LockExclusive)?)
 }
 
 fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {

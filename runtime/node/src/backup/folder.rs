@@ -17,7 +17,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use polyraft_core::cluster::registry::Registry;
-use rustix::fs::FlockOperation::NonBlockingLockExclusive;
+use rustix::fs::FlockOperation::{NonBlockingLockExclusive, Unlock};
 
 use super::files::{self, REGISTRY_FILE, failed};
 use super::{Backup, BackupError, Manifest, SavedGroup, manifest};
@@ -88,7 +88,14 @@ pub(super) struct Unfinished {
     /// Each group's newest file in the latest backups, and its folder.
     pub earlier: BTreeMap<u64, (PathBuf, SavedGroup)>,
     progress: File,
-    _lock: File,
+    lock: File,
+}
+
+impl Drop for Unfinished {
+    fn drop(&mut self) {
+        // Closing is not enough: a child process shares the descriptor between its fork and its exec.
+        let _ = rustix::fs::flock(&self.lock, Unlock);
+    }
 }
 
 impl Unfinished {
@@ -118,8 +125,7 @@ impl Unfinished {
             resumed(&dir, cluster, now_ms).unwrap_or((now_ms, BTreeMap::new()));
         folders.create(&dir).map_err(failed(&dir))?;
         let progress = files::create(&dir.join(PROGRESS_FILE))?;
-        let this =
-            Self { above: above.into(), dir, began_ms, resumed, earlier, progress, _lock: lock };
+        let this = Self { above: above.into(), dir, began_ms, resumed, earlier, progress, lock };
         this.note(&(cluster, began_ms))?;
         this.resumed.values().try_for_each(|group| this.note(group))?;
         Ok(this)
