@@ -247,6 +247,7 @@ impl Feed {
         let Interest { key, range_end, previous: prev_kv, may_be_cut, .. } = interest.clone();
         let mut request = Events { after: 0, key, range_end, prev_kv, by_keys: true, feed: 0 };
         let (mut room, mut has_read) = (self.room(), false);
+        let event_memory = self.table().event_memory.clone();
         loop {
             let alone = to.read_alone().await;
             request.after = next - 1;
@@ -275,10 +276,14 @@ impl Feed {
                 continue;
             }
             events.retain(|event| interest.wants(event));
-            (next, request.by_keys, has_read) = (next.max(upto + 1), by_keys, true);
+            // A large revision is charged to its room.
+            let kept = (!room.is_charged()).then(|| event_memory.keep_first(&mut events));
+            let (charge, dropped) = kept.unzip();
+            next = dropped.flatten().unwrap_or(next.max(upto + 1));
+            (request.by_keys, has_read) = (by_keys, true);
             count_events(events.len());
             let (is_news, held) =
-                (!events.is_empty(), (alone, std::mem::replace(&mut room, self.room())));
+                (!events.is_empty(), (alone, charge, std::mem::replace(&mut room, self.room())));
             let notice = Notice::Events { watch, events, revision: next - 1, may_be_cut };
             if is_news && !to.send_holding(notice, Box::new(held)).await {
                 return; // The stream has ended, and drops its watchers.

@@ -156,7 +156,7 @@ fn room_of(waiting: &Waiting) -> u32 {
     let bytes = match waiting {
         Waiting::Delivery(delivery) => delivery.events().map(bytes_of).sum(),
         Waiting::Notice(Notice::Events { events, .. }) => events.iter().map(bytes_of).sum(),
-        // One at a time, which is charged elsewhere if it is large.
+        // One at a time, which is charged elsewhere.
         Waiting::Notice(_) | Waiting::Holding(..) | Waiting::Mark(_) => 0,
     };
     BYTES_MAX.min(bytes) as u32
