@@ -13,7 +13,9 @@ use crate::messages::group::Query;
 use crate::proposals::proposal::{BatchWaiters, CommittedEntry};
 
 /// Longest that a query waits for its index, but for a flush interval or two.
-const QUERY_WAIT_MAX: Duration = Duration::from_secs(60);
+pub(crate) const QUERY_WAIT_MAX: Duration = Duration::from_secs(60);
+/// Shortest such wait, for a reader on another node.
+const QUERY_WAIT_MIN: Duration = Duration::from_millis(500);
 
 /// Queries in the order in which they are answered.
 #[derive(Default)]
@@ -40,11 +42,13 @@ pub(super) struct Backlog {
     bytes: usize,
     /// The last entry that was added.
     last: LogIndex,
-    /// By the index that they wait for, each with when [`Self::end_old_queries`] first saw it.
+    /// By the index that they wait for, each with when it came as a poll, or [`Self::end_old_queries`] first saw it.
     queries: BTreeMap<LogIndex, Vec<(Option<Moment>, Query)>>,
     queries_len: usize,
     /// Those of them that wait for an entry after `last`, such as the polls of an idle feed.
     future_len: usize,
+    /// When old queries were last ended.
+    swept_at: Moment,
     /// The urgent queries, and those others for which a slice had no time. Their entries are all here.
     first: Queries,
 }
@@ -61,6 +65,7 @@ impl Backlog {
             queries,
             queries_len: 0,
             future_len: 0,
+            swept_at: Moment::START,
             first,
         }
     }
@@ -89,7 +94,7 @@ impl Backlog {
 
     /// Those that share a limit with `query`. Queries for entries that may never come leave room for all others.
     pub fn queries_like(&self, query: &Query) -> usize {
-        if query.at_least > self.last || Mutation::LongPollsCounted.is_on() {
+        if self.is_poll(query) || Mutation::LongPollsCounted.is_on() {
             self.future_len
         } else {
             self.queries_len() - self.future_len
@@ -118,10 +123,22 @@ impl Backlog {
         }
     }
 
-    pub fn add_query(&mut self, query: Query) {
+    /// Whether `query` waits for an entry that may never come.
+    pub fn is_poll(&self, query: &Query) -> bool {
+        query.at_least > self.last
+    }
+
+    /// Ends old queries if polls take half of their places. An idle node's regular pass is too rare for that.
+    pub fn make_room_for_poll(&mut self, now: Moment, queries_max: usize) {
+        if 2 * self.future_len >= queries_max && now.since(self.swept_at) >= QUERY_WAIT_MIN / 2 {
+            self.end_old_queries(now, queries_max);
+        }
+    }
+
+    pub fn add_query(&mut self, query: Query, since: Option<Moment>) {
         self.queries_len += 1;
-        self.future_len += usize::from(query.at_least > self.last);
-        self.queries.entry(query.at_least).or_default().push((None, query));
+        self.future_len += usize::from(self.is_poll(&query));
+        self.queries.entry(query.at_least).or_default().push((since, query));
     }
 
     pub fn add_urgent(&mut self, query: Query) {
@@ -172,19 +189,33 @@ impl Backlog {
     }
 
     /// Ends queries whose readers have gone, and those that have waited for long: a caller that still wants an answer asks again.
-    pub fn end_old_queries(&mut self, now: Moment) {
-        let (group, deadline) = (self.group, QUERY_WAIT_MAX);
+    pub fn end_old_queries(&mut self, now: Moment, queries_max: usize) {
+        self.swept_at = now;
+        let (group, last, of_remote) = (self.group, self.last, self.remote_wait(queries_max));
+        let wait_max = |query: &Query| match query.at_least > last && query.reply.peer().is_some() {
+            true => of_remote,
+            false => QUERY_WAIT_MAX,
+        };
         let is_old = |(since, query): &mut (Option<Moment>, Query)| {
-            query.reply.is_abandoned() || now.since(*since.get_or_insert(now)) >= deadline
+            query.reply.is_abandoned() || now.since(*since.get_or_insert(now)) >= wait_max(query)
         };
         self.queries.retain(|_, waiting| {
             for (_, query) in waiting.extract_if(.., is_old) {
                 self.queries_len -= 1;
                 self.future_len -= usize::from(query.at_least > self.last);
+                let deadline = wait_max(&query);
                 query.reply.send(Err(ReadError::TimedOut { group, deadline }));
             }
             !waiting.is_empty()
         });
+    }
+
+    /// How long a poll from another node is kept. Its reader may have gone unnoticed, so that time falls as places are taken.
+    /// It is shortest at three quarters, which leaves places for the polls that come meanwhile.
+    fn remote_wait(&self, queries_max: usize) -> Duration {
+        let crowded = (queries_max - queries_max / 4).max(1);
+        let free_percent = 100 - (100 * self.future_len / crowded).min(100);
+        (QUERY_WAIT_MAX * free_percent as u32 / 100).max(QUERY_WAIT_MIN)
     }
 
     /// Takes everything.

@@ -290,7 +290,7 @@ impl<C: ApplyStatus> ApplyScheduler<C> {
     pub(crate) fn on_interval(self: &Arc<Self>) {
         self.change(|work| {
             if let Some(apply_ports) = &work.apply_ports {
-                work.backlog.end_old_queries(apply_ports.clock.now());
+                work.backlog.end_old_queries(apply_ports.clock.now(), work.config.queries_max);
             }
             work.flush.on_interval(work.durable < work.applied);
             work.turn_flush();
@@ -378,6 +378,11 @@ impl<C: ApplyStatus> Work<C> {
 
     fn add_query(&mut self, query: Query, is_urgent: bool) {
         let group = self.group;
+        let ports = self.apply_ports.as_ref().filter(|_| self.backlog.is_poll(&query));
+        let polled_at = ports.map(|ports| ports.clock.now());
+        if let Some(now) = polled_at {
+            self.backlog.make_room_for_poll(now, self.config.queries_max);
+        }
         let waiting =
             if is_urgent { self.backlog.urgent_len() } else { self.backlog.queries_like(&query) };
         let refusal = match self.executor {
@@ -387,7 +392,7 @@ impl<C: ApplyStatus> Work<C> {
                 ReadError::Overloaded { group, what: "queries" }
             }
             _ if is_urgent => return self.backlog.add_urgent(query),
-            _ => return self.backlog.add_query(query),
+            _ => return self.backlog.add_query(query, polled_at),
         };
         query.reply.send(Err(refusal));
     }

@@ -28,6 +28,7 @@ use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::attempts::{Attempts, GivenUp};
+use crate::apply::backlog::QUERY_WAIT_MAX;
 use crate::directory::bypass::Bypass;
 use crate::directory::leaders::Leaders;
 use crate::directory::route_table::{Call, RemoteGroup, Route};
@@ -471,6 +472,12 @@ impl GroupRouter {
         };
         let answer = match self.unless_bypassed(gather(&mut call, remote), until, is_bypassed).await
         {
+            // A replica with many polls ends them early, to be rid of the cancelled ones.
+            Ok(Some(Some(Err(ReadError::TimedOut { .. }))))
+                if freshness.at_least().is_some() && deadline - wait.left() < QUERY_WAIT_MAX =>
+            {
+                return None;
+            }
             Ok(Some(Some(answer))) => answer,
             Err(_) if is_awaited => Err(ReadError::TimedOut { group, deadline }),
             Ok(_) | Err(_) => Err(ReadError::Stopped { group: self.id }),

@@ -72,9 +72,23 @@ impl Waits {
             group.read_stale("").await.expect("a stale read beside cancelled polls");
         }
         self.through_any_node().read("").await.expect("a read beside cancelled polls");
+        self.world.pass(2_000).await;
+        self.poll_beside_cancelled_ones(&group).await;
         self.world.note("polls cancelled", String::new);
-        // A replica does not learn that a reader on another node has gone, and ends such queries by their age.
-        self.world.pass(70_000).await;
+    }
+
+    /// A replica does not learn that a reader on another node has gone. Such polls must not keep its places.
+    async fn poll_beside_cancelled_ones(&mut self, group: &GroupHandle) {
+        let applied = group.propose(filler::command(&mut self.world, 0, 0)).await;
+        let next = applied.expect("every node runs").index.next();
+        let patient = group.with_deadline(Duration::from_secs(50));
+        let kept = actix::spawn(async move { patient.read_behind(next, "").await });
+        for _ in 0..3 * QUERIES_MAX {
+            let polled = timeout(Duration::from_millis(500), group.read_behind(DISTANT, "")).await;
+            assert!(polled.is_err(), "a poll beside cancelled ones gives {polled:?}");
+        }
+        group.propose(filler::command(&mut self.world, 0, 0)).await.expect("every node runs");
+        kept.await.expect("it does not panic").expect("a poll that was not cancelled");
     }
 
     async fn delay_answers(&mut self) {
