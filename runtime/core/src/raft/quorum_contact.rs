@@ -32,11 +32,16 @@ impl QuorumContact {
         }
     }
 
+    /// The ticks since it has asked for those votes; `None` unless that was its last campaign.
+    pub fn since_campaign(&self, term: u64, tick: u64) -> Option<u64> {
+        let (asked_for, asked) = self.campaign;
+        (asked_for == term).then(|| tick.saturating_sub(asked))
+    }
+
     /// The replica leads `term`. Of a new one, those who voted for it have just been heard.
     pub fn leads(&mut self, term: u64, tick: u64) {
         if self.term != term {
-            let (asked_for, asked) = self.campaign;
-            let round_trip = if asked_for == term { tick.saturating_sub(asked) } else { 0 };
+            let round_trip = self.since_campaign(term, tick).unwrap_or(0);
             *self = Self { term, since: tick, round_trip, ..Self::default() };
         }
     }

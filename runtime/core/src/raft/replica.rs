@@ -273,7 +273,7 @@ impl<W, R> Replica<W, R> {
             self.renew_lease();
         }
         if is_refused_vote {
-            self.campaign_again_in_turn();
+            self.campaign_again_in_turn(term);
         }
         if term == self.raft.raft.term && sender.get() == self.raft.raft.leader_id {
             self.compaction.raise_floor(floor);

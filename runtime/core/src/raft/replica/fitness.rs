@@ -94,9 +94,16 @@ impl<W, R> Replica<W, R> {
 
     /// After its pre-vote a candidate is refused because another campaigns too. Where the votes were split,
     /// nobody waits for a further election timeout: they campaign again, one after the other.
-    pub(super) fn campaign_again_in_turn(&mut self) {
-        if self.raft.raft.leader_id == 0 && self.early_campaign.is_none() {
-            self.campaign_early(1 + self.turn());
+    ///
+    /// A turn lasts for a pre-vote and a vote, each as long as this refusal of `term` took. Shorter ones would end every
+    /// campaign before its votes arrive.
+    pub(super) fn campaign_again_in_turn(&mut self, term: u64) {
+        let Some(took) = self.contact.since_campaign(term, self.tick) else { return };
+        let wait = 2 * took.max(self.config.heartbeat_ticks);
+        let is_early = wait < self.config.election_ticks;
+        if is_early && self.raft.raft.leader_id == 0 && self.early_campaign.is_none() {
+            let due = self.tick + (1 + self.turn()) * wait;
+            self.early_campaign = Some(EarlyCampaign { due, wait });
         }
     }
 

@@ -112,7 +112,7 @@ impl<W, R> Replica<W, R> {
         self.now = self.now.max(now);
     }
 
-    /// Sets how long a write takes on the slowest voter, in thousandths of an election timeout. Waits for votes and for a quorum
+    /// Sets how long a write takes on the slowest voter, or a message on late links, in thousandths of an election timeout. Waits for votes and for a quorum
     /// grow with it. Call it before a tick.
     pub fn set_write_time(&mut self, per_mille: u64) {
         self.waits.for_disk = (2 * per_mille * self.config.election_ticks).div_ceil(1_000);
