@@ -535,7 +535,7 @@ impl Handler<TickGroup> for Group {
 
     fn handle(&mut self, tick: TickGroup, _: &mut Self::Context) {
         let tick = self.ports.next_tick.since_began(tick.tick);
-        self.replica.set_write_time(self.ports.directory.fitness.slowest_commit(&self.ports.cell));
+        self.replica.set_write_time(self.ports.directory.fitness.vote_delay(&self.ports.cell));
         self.replica().on_tick_at(tick);
         if self.replica.has_output() || self.has_news() {
             self.dirty = true;

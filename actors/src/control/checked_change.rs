@@ -12,13 +12,14 @@ use std::time::Duration;
 use polyraft_core::cluster::cluster_version::NEWEST;
 use polyraft_core::cluster::health::ClusterHealth;
 use polyraft_core::cluster::registry::{
-    Change, Command, NodeState, Refusal, Registry, RegistryError,
+    Change, Command, NodeState, REGISTRY_GROUP, Refusal, Registry, RegistryError,
 };
 use polyraft_core::cluster::risk::Risk;
 use polyraft_core::ids::NodeId;
 use tokio::time::{Instant, sleep};
 
 use crate::control::{registry_client, survey, version_raise};
+use crate::directory::fitness::kind_of;
 use crate::node::node_parts::NodeParts;
 
 /// How long risks may take to pass: a node that was just started has to join, one that was killed to be missed.
@@ -69,6 +70,7 @@ async fn check(
         }
         let mut health = survey::survey(parts).await;
         count_half_working_votes(parts, &mut health);
+        note_obstacles(parts, &mut health);
         let risks = health.risks_of(&registry, change);
         let is_final = |risk: &Risk| matches!(risk, Risk::NoSnapshots { .. });
         let may_pass = match &risks {
@@ -95,6 +97,13 @@ fn count_half_working_votes(parts: &NodeParts, health: &mut ClusterHealth) {
                 parts.directory.leaders.of(*id).map(|led| led.in_sync().filter(runs).count());
             group.has_quorum = votes.is_some_and(|votes| 2 * votes > group.voters.len());
         }
+    }
+}
+
+/// The registry takes changes on a short disk too.
+fn note_obstacles(parts: &NodeParts, health: &mut ClusterHealth) {
+    for (_, group) in health.groups.iter_mut().filter(|(id, _)| **id != REGISTRY_GROUP) {
+        group.set_obstacles(parts.directory.fitness.conditions().obstacles(kind_of(&group.name)));
     }
 }
 

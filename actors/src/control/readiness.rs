@@ -81,7 +81,7 @@ fn reasons(parts: &NodeParts, counts: fn(GroupId) -> bool) -> Vec<String> {
     if !disk.is_state_full.load(SeqCst) && disk.state_stall.lasts(parts.clock.now()) >= STALL_MAX {
         reasons.push(format!("the disk of the state has stalled for more than {STALL_MAX:?}"));
     }
-    reasons.extend(hung_actors(parts).map(|actor| format!("the {actor} hangs")));
+    reasons.extend(parts.hung_actors().map(|actor| format!("the {actor} hangs")));
     // Its callers are served elsewhere before those lines appear.
     if reasons.is_empty()
         && parts.directory.fitness.conditions().is_stalled_beside(parts.peers().into_iter())
@@ -90,20 +90,6 @@ fn reasons(parts: &NodeParts, counts: fn(GroupId) -> bool) -> Vec<String> {
     }
     reasons.extend(parts.storage_failure().map(str::to_owned));
     reasons
-}
-
-/// The names of the node's own actors that hang. Groups' actors and links are reported elsewhere.
-fn hung_actors(parts: &NodeParts) -> impl Iterator<Item = &'static str> {
-    let cluster = &parts.slots.cluster;
-    let log_hang = parts.slots.disk.log_writer_hang.lasts(parts.clock.now());
-    let heartbeat = parts.settings.tick * parts.settings.heartbeat_ticks as u32;
-    let silence = heartbeat * cluster.reconciler_silence.load(SeqCst);
-    let all = [
-        ("log writer", log_hang >= parts.election_timeout()),
-        ("supervisor", cluster.is_supervisor_hung.load(SeqCst)),
-        ("reconciler", silence >= STALL_MAX.max(2 * parts.election_timeout())),
-    ];
-    all.into_iter().filter(|(_, hangs)| *hangs).map(|(actor, _)| actor)
 }
 
 /// Why clients cannot count on a replica here. A faulty link counts only if they would do better elsewhere, or have no detour.

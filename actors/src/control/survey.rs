@@ -40,12 +40,7 @@ pub async fn survey(parts: &Arc<NodeParts>) -> ClusterHealth {
     let can_answer = versions.iter().filter(|(_, version)| **version >= Some(WITH_CHECKS));
     for peer in can_answer.map(|(peer, _)| *peer).filter(|peer| *peer != parts.node) {
         let parts = parts.clone();
-        asked.spawn(async move {
-            match registry_client::call(&parts, peer, RegistryBody::Survey, ANSWER_MAX).await {
-                Some(RegistryBody::Inventory(inventory)) => Some((peer, inventory)),
-                _ => None,
-            }
-        });
+        asked.spawn(async move { Some((peer, inventory_of(&parts, peer, ANSWER_MAX).await?)) });
     }
     let is_confirmed = registry_client::is_in_reach(parts) && refresh(parts).await;
     let own = (parts.node, inventory(parts));

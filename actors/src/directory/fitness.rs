@@ -42,8 +42,8 @@ pub struct FitnessTable {
     pub holds_entries_back: AtomicBool,
     /// From the last review of the conditions, for each call.
     pub(crate) lacks_links: AtomicBool,
-    /// From the same review, for each tick: whether any node's log is slow enough to delay elections.
-    pub(crate) has_slow_logs: AtomicBool,
+    /// From the same review, for each tick: whether any node's log or links are slow enough to delay elections.
+    pub(crate) has_slow_votes: AtomicBool,
     /// A bit for each peer that was missing then. Peers may share one.
     missing_bits: AtomicU64,
     /// Told again and again while any node bypasses a replica, or misses a peer.
@@ -124,13 +124,13 @@ impl FitnessTable {
         self.missing_bits.load(Relaxed) & bit_of(peer) != 0
     }
 
-    /// See [`Conditions::slowest_commit`]. It takes no lock while all logs are quick, since each tick of each group asks.
-    pub(crate) fn slowest_commit(&self, cell: &GroupCell) -> u64 {
-        if !self.has_slow_logs.load(Relaxed) {
+    /// See [`Conditions::vote_delay`]. It takes no lock while all votes are quick, since each tick of each group asks.
+    pub(crate) fn vote_delay(&self, cell: &GroupCell) -> u64 {
+        if !self.has_slow_votes.load(Relaxed) {
             return 0;
         }
         let voters = cell.with_status(|status| voter_nodes(&status.configuration));
-        self.conditions().slowest_commit(&voters)
+        self.conditions().vote_delay(&voters)
     }
 
     pub(crate) fn set_stuck_replicas(&self, count: usize) {

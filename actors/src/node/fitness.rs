@@ -13,6 +13,7 @@ use polyraft_core::status::GroupStatus;
 use polyraft_core::time::Moment;
 
 use crate::directory::fitness::{kind_of, voter_nodes};
+use crate::disk::log_writer_progress::STALL_MAX;
 use crate::messages::link::ProbeLanes;
 use crate::node::node_parts::NodeParts;
 use crate::runtime::mailbox::{ActorKind, offer};
@@ -31,7 +32,9 @@ impl NodeParts {
             _ => DiskCondition::Sound,
         };
         let (fitness, peers) = (&self.directory.fitness, self.peers());
+        let has_hung_actor = self.hung_actors().next().is_some();
         let mut conditions = fitness.conditions();
+        conditions.set_starts_no_replicas(has_hung_actor);
         conditions.set_commit_time(self.log_progress.usual_commit());
         conditions.set_still_commits(
             disk == DiskCondition::Stalled && log_stall < self.election_timeout(),
@@ -41,10 +44,10 @@ impl NodeParts {
         let (avoided, probes_all_links) =
             (conditions.avoided_peers(), conditions.probes_all_links());
         fitness.set_missing(conditions.unheard_peers().filter(|_| self.all_send_heartbeats()));
-        let slowest =
-            conditions.slowest_commit(&peers).max(conditions.slowest_commit(&[self.node]));
+        let has_slow_votes =
+            peers.iter().chain([&self.node]).any(|node| conditions.vote_delay(&[*node]) > 0);
         drop(conditions);
-        fitness.has_slow_logs.store(slowest > 0, Relaxed);
+        fitness.has_slow_votes.store(has_slow_votes, Relaxed);
         fitness.lacks_links.store(lacks_links, Relaxed);
         self.directory.elsewhere.avoid(avoided);
         if probes_all_links {
@@ -58,6 +61,20 @@ impl NodeParts {
     /// How long the log's disk has been stalled or full, or its writer hung.
     pub(crate) fn log_stall(&self, now: Moment) -> Duration {
         self.log_progress.stalled_for(now).max(self.slots.disk.log_writer_hang.lasts(now))
+    }
+
+    /// The names of the node's own actors that hang. Groups' actors and links are reported elsewhere.
+    pub(crate) fn hung_actors(&self) -> impl Iterator<Item = &'static str> {
+        let cluster = &self.slots.cluster;
+        let log_hang = self.slots.disk.log_writer_hang.lasts(self.clock.now());
+        let heartbeat = self.settings.tick * self.settings.heartbeat_ticks as u32;
+        let silence = heartbeat * cluster.reconciler_silence.load(Relaxed);
+        let all = [
+            ("log writer", log_hang >= self.election_timeout()),
+            ("supervisor", cluster.is_supervisor_hung.load(Relaxed)),
+            ("reconciler", silence >= STALL_MAX.max(2 * self.election_timeout())),
+        ];
+        all.into_iter().filter(|(_, hangs)| *hangs).map(|(actor, _)| actor)
     }
 
     /// A node whose tick hangs sends no heartbeats, and must notice that it is cut off.

@@ -271,6 +271,8 @@ pub struct NodeCondition {
     pub still_commits: bool,
     #[prost(uint64, repeated, tag = "12")]
     pub at_quota: ::prost::alloc::vec::Vec<u64>,
+    #[prost(bool, tag = "13")]
+    pub starts_no_replicas: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Obstacle {

@@ -234,6 +234,23 @@ fn one_of_two_voters_whose_calls_are_stuck_hands_over_for_good() {
 }
 
 #[test]
+fn a_voter_that_the_quorum_needs_sends_its_clients_to_a_leader_that_it_cannot_call() {
+    simulate(async {
+        let (cluster, group) = start_with(4, 2).await;
+        let clog = |is_on| cluster.node(2).transport.clog(NodeId::new(1), Lane::Request, is_on);
+        let is_out_of_reach = |node| cluster.node(node).api.fitness().is_out_of_reach(group);
+        clog(true);
+        propose_beside(&handle(&cluster, 2), 2);
+        sleep(SETTLED).await;
+        assert_eq!([1, 2, 4].map(is_out_of_reach), [false, true, false]);
+        handle(&cluster, 1).propose(command(3)).await.expect("entries still pass");
+        clog(false);
+        wait_until("its return", DEADLINE, || !is_out_of_reach(2)).await;
+        cluster.stop().await;
+    });
+}
+
+#[test]
 fn the_check_names_a_group_whose_only_voter_sends_no_heartbeats() {
     simulate(async {
         let (cluster, _) = start().await;
@@ -452,6 +469,31 @@ fn equally_late_links_move_no_leader() {
         assert_eq!(cluster.node(2).cell(group).status().term, term);
         cluster.stop().await;
     });
+}
+
+/// Near 700 ms, heartbeats are in time and late by turns.
+#[test]
+fn equally_late_links_send_no_client_away() {
+    for delay_ms in [450, 650, 700, 730, 1_000] {
+        simulate(async {
+            let (cluster, group) = start().await;
+            let delay = Duration::from_millis(delay_ms);
+            cluster.nodes.iter().for_each(|node| node.transport.set_delay(delay));
+            sleep(3 * SETTLED).await;
+            for round in 0..200 {
+                for node in &cluster.nodes {
+                    let is_out = node.api.fitness().is_out_of_reach(group);
+                    assert!(!is_out, "{delay_ms} ms, round {round}, node {}", node.id);
+                }
+                sleep(Duration::from_millis(70)).await;
+            }
+            for node in 1..=4 {
+                let applied = handle(&cluster, node).propose(command(1 + node)).await;
+                assert!(applied.is_ok(), "{delay_ms} ms, through {node}: {applied:?}");
+            }
+            cluster.stop().await;
+        });
+    }
 }
 
 /// Every voter misses one node, so none would lead better.

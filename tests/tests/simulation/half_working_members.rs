@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use polyraft::testing::harness::ledger::command;
-use polyraft::{Change, NodeId, Placement};
+use polyraft::{Change, NodeId, Obstacle, Placement, TopicSpec};
 use polyraft_actors::runtime::mailbox::ActorKind;
 use polyraft_core::mutation::Mutation;
 use polyraft_core::ports::Lane;
@@ -150,6 +150,72 @@ fn a_group_of_two_leaves_its_half_working_voter() {
             })
             .await;
             handle(&cluster, 4).propose(command(3)).await.expect("its voters are sound");
+            inject(false);
+            cluster.stop().await;
+        });
+    }
+}
+
+#[test]
+fn a_move_that_would_stop_clients_at_an_obstacle_is_a_risk() {
+    let cases: [(Obstacle, &[u64], &[u64], Option<&str>); 6] = [
+        (Obstacle::LowSpace, &[3], &[1, 3], Some("full disks")),
+        (Obstacle::LowSpace, &[3, 4], &[1, 3, 4], Some("full disks")),
+        (Obstacle::LowSpace, &[3], &[1, 3, 4], None),
+        (Obstacle::LowSpace, &[2, 3], &[2, 3, 4], None),
+        (Obstacle::NoListener, &[4], &[4], Some("without a listener")),
+        (Obstacle::NoListener, &[4], &[1, 4], None),
+    ];
+    for (obstacle, on, next, expected) in cases {
+        simulate(async {
+            let (cluster, _) = start().await;
+            let api = &cluster.node(1).api;
+            let topic = api
+                .create_topic(TopicSpec::new("t", "log").min_in_sync(1))
+                .await
+                .expect("all nodes run");
+            let registry = api.read_metadata().await.expect("all nodes run");
+            let group = registry.partition(&topic, 0).expect("it was created");
+            sleep(SETTLED).await;
+            api.move_group(group, [1, 2, 3].map(NodeId::new)).await.expect("it makes no check");
+            sleep(SETTLED).await;
+            for node in on {
+                cluster.node(*node).api.fitness().set_obstacle("log", obstacle, true);
+            }
+            sleep(SETTLED).await;
+            let placement = Placement::Nodes(next.iter().copied().map(NodeId::new).collect());
+            let risks = api.risks_of(&Change::MoveGroup { group, placement }).await;
+            match (&risks.expect("it is allowed")[..], expected) {
+                ([], None) => {}
+                ([risk], Some(words)) if risk.to_string().contains(words) => {}
+                (risks, _) => panic!("{obstacle:?} on {on:?}, and a move to {next:?}: {risks:?}"),
+            }
+            cluster.stop().await;
+        });
+    }
+}
+
+#[test]
+fn new_partitions_do_not_depend_on_a_node_that_could_not_serve_them() {
+    for hung in [Some(ActorKind::Steward), Some(ActorKind::Supervisor), None] {
+        simulate(async {
+            let (cluster, _) = start().await;
+            let inject = |is_on| match hung {
+                Some(actor) => cluster.node(2).gate.shut(actor, is_on),
+                None => clog_all(&cluster, 2, Lane::Append, is_on),
+            };
+            inject(true);
+            handle(&cluster, 1).propose(command(2)).await.expect("a majority is sound");
+            sleep(SETTLED).await;
+            let api = &cluster.node(3).api;
+            let topic = api.create_topic(TopicSpec::new("t", "log").partitions(8).voters(2)).await;
+            let topic = topic.expect("a majority is sound");
+            sleep(SETTLED).await;
+            for index in 0..8 {
+                let partition = api.group(&topic.group_name(index)).expect("it was created");
+                let applied = partition.propose(command(1)).await;
+                assert!(applied.is_ok(), "{hung:?}, partition {index}: {applied:?}");
+            }
             inject(false);
             cluster.stop().await;
         });

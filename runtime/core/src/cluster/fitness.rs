@@ -83,6 +83,8 @@ pub struct NodeCondition {
     pub obstacles: BTreeSet<(String, Obstacle)>,
     /// Whether it bypasses some of its replicas. They may count as in sync, and still apply nothing.
     pub has_bypasses: bool,
+    /// Whether an actor hangs that a new replica needs, such as its reconciler.
+    pub starts_no_replicas: bool,
     /// Up to [`HUNG_GROUPS_MAX`] groups that it leads, whose machines have hung for several election timeouts.
     pub hung: BTreeSet<GroupId>,
     /// Up to [`HUNG_GROUPS_MAX`] of its groups that have reached their service's quota.
@@ -213,6 +215,8 @@ struct Peer {
     worse_at: Option<Moment>,
     /// When it last bypassed a replica.
     bypassed_at: Option<Moment>,
+    /// When it last said that it is cut off.
+    cut_off_at: Option<Moment>,
     probes: BTreeMap<Lane, LaneProbes>,
 }
 
@@ -291,6 +295,11 @@ impl Conditions {
     }
 
     /// For the same.
+    pub fn set_starts_no_replicas(&mut self, is_so: bool) {
+        self.own.starts_no_replicas = is_so;
+    }
+
+    /// For the same.
     pub fn set_hung(&mut self, groups: impl Iterator<Item = GroupId>) {
         self.own.hung = groups.take(HUNG_GROUPS_MAX).collect();
     }
@@ -349,6 +358,9 @@ impl Conditions {
         said: Option<NodeCondition>,
     ) {
         if let Some(peer) = self.peers.get_mut(&from) {
+            if said.as_ref().is_some_and(|said| said.is_cut_off) {
+                peer.cut_off_at = Some(self.now);
+            }
             peer.said = said;
             if let Some(sent) = echoed {
                 peer.on_echo(sent, self.now, self.election_timeout);
@@ -460,10 +472,11 @@ impl Conditions {
         2 * voters.iter().filter(|node| is_quicker(*node)).count() > voters.len()
     }
 
-    /// How long a commit usually takes on the slowest of `nodes`, in thousandths of an election timeout, up to 3,000. It is 0
-    /// while no election could be late for that.
-    pub fn slowest_commit(&self, nodes: &[NodeId]) -> u64 {
+    /// How long a commit usually takes on the slowest of `nodes`, or a message if all their links are late. In thousandths of an
+    /// election timeout, up to 3,000. It is 0 while no election could be late for that.
+    pub fn vote_delay(&self, nodes: &[NodeId]) -> u64 {
         let slowest = nodes.iter().filter_map(|node| Some(self.of(*node)?.commit_time)).max();
+        let slowest = slowest.max(self.delay_of_all(nodes));
         let per_mille =
             slowest.unwrap_or_default().as_micros() / self.election_timeout.as_millis().max(1);
         let counts = per_mille >= 250 && !Mutation::SlowDisksIgnored.is_on();
@@ -482,12 +495,23 @@ impl Conditions {
         })
     }
 
-    /// Whether `node` says that a disk of it is stalled, or that any service lacks a listener there.
+    /// Whether `node` has a stalled disk, starts no replicas, lacks any service's listener, or is the worse end of a faulty link.
     pub fn should_get_no_quorum(&self, node: NodeId) -> bool {
-        self.of(node).is_some_and(|it| {
-            it.disk == DiskCondition::Stalled
-                || it.obstacles.iter().any(|(_, obstacle)| *obstacle == Obstacle::NoListener)
-        })
+        let is_impaired = |said: &NodeCondition| {
+            said.disk == DiskCondition::Stalled
+                || said.starts_no_replicas
+                || said.obstacles.iter().any(|(_, obstacle)| *obstacle == Obstacle::NoListener)
+        };
+        self.of(node).is_some_and(is_impaired) || self.is_worse_end(node)
+    }
+
+    /// The obstacles that the nodes in reach report for the groups of `kind`.
+    pub fn obstacles(&self, kind: &str) -> Vec<(NodeId, Obstacle)> {
+        let of_node = |&node: &NodeId| {
+            let all = self.of(node).into_iter().flat_map(|said| &said.obstacles);
+            all.filter(|(of, _)| of == kind).map(move |(_, obstacle)| (node, *obstacle))
+        };
+        self.peers.keys().chain([&self.node]).flat_map(of_node).collect()
     }
 
     /// Whether `node` would keep the leadership of a group of `kind`, and has done no worse than this node for `steady_for`.

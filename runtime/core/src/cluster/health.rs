@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::cluster::cluster_version::WITH_CHECKS;
+use crate::cluster::fitness::Obstacle;
 use crate::cluster::reconciler::LAG_MAX;
 use crate::cluster::registry::{
     GroupRecord, NodeState, REGISTRY_GROUP, REGISTRY_NAME, Registry, ReplicaState,
@@ -164,6 +165,8 @@ pub struct GroupHealth {
     pub damaged: BTreeSet<NodeId>,
     /// Whether most voters serve.
     pub has_quorum: bool,
+    /// What nodes report for groups of its kind. A survey leaves it empty.
+    pub(super) obstacles: Vec<(NodeId, Obstacle)>,
     /// The voters whose nodes say that they do not serve.
     pub(super) unfit: BTreeSet<NodeId>,
     /// Of its topic; 0 if it is no partition.
@@ -312,6 +315,7 @@ impl Survey {
         let is_unfit =
             |m: &&Member| held.get(&m.node).is_some_and(|it| it.replica == m.replica && !it.serves);
         GroupHealth {
+            obstacles: Vec::new(),
             unfit: sets().flatten().filter(is_unfit).map(|member| member.node).collect(),
             damaged: damaged.map(|(node, _)| *node).collect(),
             min_in_sync: partition.map_or(0, |(topic, _)| topic.min_in_sync().into()),

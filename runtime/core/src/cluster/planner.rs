@@ -47,7 +47,7 @@ pub struct PlanNode {
     pub liveness: Liveness,
     /// Whether it should lead nothing. It keeps its replicas, and gets new ones only if no other node can.
     pub is_draining: bool,
-    /// Whether a disk of it is stalled, or a service has no listener there.
+    /// Whether it is half working, so that no quorum should depend on it.
     pub is_impaired: bool,
     /// Used and total bytes of its disk, if known.
     pub disk: Option<(u64, u64)>,

@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use crate::cluster::cluster_version::WITH_CHECKS;
+use crate::cluster::fitness::Obstacle;
 use crate::cluster::health::{ClusterHealth, GroupHealth};
 use crate::cluster::registry::{Change, Command, REGISTRY_GROUP, Refusal, Registry};
 use crate::ids::{GroupId, NodeId};
@@ -70,6 +71,10 @@ pub enum Loss {
     Writes,
     /// Perhaps its only whole copy: all of its other voters are on nodes with known damage.
     WholeCopy,
+    /// Enough voters with free space: its service would refuse new data.
+    Space,
+    /// Its last voter on a node that has a listener for its clients.
+    Listener,
 }
 
 impl fmt::Display for Risk {
@@ -97,6 +102,8 @@ impl fmt::Display for Risk {
             Loss::WholeCopy => " may lose its only whole copy: its other nodes have damaged data",
             Loss::Quorum => " would have no quorum",
             Loss::Writes => " would refuse writes, with fewer voters than its topic's min_in_sync",
+            Loss::Space => " would refuse writes, as too many of its nodes have full disks",
+            Loss::Listener => " would be only on nodes without a listener for its clients",
             Loss::Redundancy => " would have fewer live voters than it should",
         })?;
         let nodes: Vec<String> = down.iter().map(NodeId::to_string).collect();
@@ -243,6 +250,23 @@ impl ClusterHealth {
 }
 
 impl GroupHealth {
+    /// Has [`ClusterHealth::risks_of`] heed what nodes report for groups of its kind.
+    pub fn set_obstacles(&mut self, obstacles: Vec<(NodeId, Obstacle)>) {
+        self.obstacles = obstacles;
+    }
+
+    /// What the obstacles would keep from its clients if it had these `voters`.
+    fn loss_by_obstacles(&self, voters: &BTreeSet<NodeId>) -> Option<Loss> {
+        let free_of = |obstacles: &[Obstacle]| {
+            let has_any = |node| obstacles.iter().any(|it| self.obstacles.contains(&(node, *it)));
+            voters.iter().filter(|node| !has_any(**node)).count()
+        };
+        let needed = self.min_in_sync.max(voters.len() / 2 + 1).min(voters.len());
+        let is_full = free_of(&[Obstacle::LowSpace, Obstacle::NoSpace]) < needed;
+        let is_hidden = free_of(&[Obstacle::NoListener]) == 0;
+        is_hidden.then_some(Loss::Listener).or(is_full.then_some(Loss::Space))
+    }
+
     /// An open change can make voters of `nodes` only if one is up.
     fn loss_without(
         &self,
@@ -283,6 +307,12 @@ impl GroupHealth {
         }
         if next.len() < self.min_in_sync {
             return Some((Loss::Writes, down));
+        }
+        // A group that is stopped so already may move.
+        if let Some(loss) = self.loss_by_obstacles(next)
+            && self.loss_by_obstacles(&self.voters) != Some(loss)
+        {
+            return Some((loss, BTreeSet::new()));
         }
         let is_short = !down.is_empty() && up < self.live.len() || !down.is_subset(&self.asked);
         is_short.then_some((Loss::Redundancy, down))

@@ -21,19 +21,14 @@ pub(crate) const REFUSAL_PAUSE: Duration = Duration::from_millis(100);
 /// Between two checks while a call waits. It ends once two in a row find the node cut off.
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
 
-/// Whether `node` reaches the keyspace's leader neither directly nor by a detour.
-pub(crate) fn is_cut_off(node: &Node, group: &GroupHandle) -> bool {
-    let fitness = node.fitness();
-    fitness.is_cut_off_from(group.id()) && fitness.leader_by_detour(group.id()).is_none()
-}
-
 pub(crate) fn knows_leader(node: &Node, group: &GroupHandle) -> bool {
     group.status().leader.is_some() || node.fitness().leader_by_detour(group.id()).is_some()
 }
 
 impl KeyspaceHandle {
     pub fn is_cut_off(&self) -> bool {
-        is_cut_off(&self.commons.node, &self.group) && !Mutation::NoRedirect.is_on()
+        self.commons.node.fitness().is_out_of_reach(self.group.id())
+            && !Mutation::NoRedirect.is_on()
     }
 
     /// Whether this node knows of a leader, be it only by a detour.

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use crate::keyspace::handle::KeyspaceHandle;
-use crate::keyspace::redirect::{is_cut_off, knows_leader};
+use crate::keyspace::redirect::knows_leader;
 use crate::limits::statuses;
 use crate::messages::keyspace::query::Kind as QueryKind;
 use crate::messages::keyspace::{Position, Query};
@@ -80,7 +80,7 @@ impl StreamEnds {
         let mut reached = Instant::now();
         while self.is_needed(group.id(), &causes) {
             sleep(POLL_INTERVAL).await;
-            if !is_cut_off(&node, &group) {
+            if !node.fitness().is_out_of_reach(group.id()) {
                 reached = Instant::now();
             } else if reached.elapsed() > election_timeout
                 && !Mutation::StreamsOutliveLeader.is_on()

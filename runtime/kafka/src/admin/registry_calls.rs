@@ -75,9 +75,7 @@ impl<'a> RegistryCalls<'a> {
         let mut checks = 0;
         while checks < CUT_OFF_CHECKS {
             sleep(CUT_OFF_POLL).await;
-            let is_cut_off = fitness.is_cut_off_from(REGISTRY_GROUP)
-                && fitness.leader_by_detour(REGISTRY_GROUP).is_none();
-            checks = if is_cut_off { checks + 1 } else { 0 };
+            checks = if fitness.is_out_of_reach(REGISTRY_GROUP) { checks + 1 } else { 0 };
         }
     }
 

@@ -74,6 +74,11 @@ impl Fitness<'_> {
         self.parts.leader_by_detour(group)
     }
 
+    /// Whether this node [is cut off from](Self::is_cut_off_from) a group, and has no [detour](Self::leader_by_detour) either.
+    pub fn is_out_of_reach(self, group: GroupId) -> bool {
+        self.is_cut_off_from(group) && self.leader_by_detour(group).is_none()
+    }
+
     /// False while `node`, which may be this one, has replicas that apply nothing or fall behind although others go on, and
     /// while its heartbeats are missing. Its replicas may still count as in sync. A service that lets followers answer clients should not send them there.
     pub fn keeps_up(self, node: NodeId) -> bool {

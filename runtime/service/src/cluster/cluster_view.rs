@@ -291,10 +291,10 @@ impl HealthView {
             view.outage = outage.map(|it| it.to_string());
             // A node of an older version does not say what it leads; a replica here may know.
             let followed = || node.group_by_id(*id)?.status().leader.filter(is_older);
-            (
-                id.get(),
-                GroupView { leader: view.leader.or_else(|| followed().map(NodeId::get)), ..view },
-            )
+            // Neither does one whose survey has failed, but its leaders' reports may come.
+            let reported = || node.leadership(*id).filter(|_| view.is_unseen).map(|led| led.leader);
+            let leader = view.leader.or_else(|| followed().or_else(reported).map(NodeId::get));
+            (id.get(), GroupView { leader, ..view })
         });
         let mut keyspaces: BTreeMap<_, _> = groups.collect();
         let deleted = records.into_iter().flatten().filter(|(_, record)| record.is_removed);

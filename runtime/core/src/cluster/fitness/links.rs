@@ -235,6 +235,13 @@ impl Conditions {
         all.filter(|(_, since)| self.has_lasted(Some(**since))).map(|(link, _)| *link)
     }
 
+    /// Whether `node` has a faulty link whose other end has no more of them.
+    pub(super) fn is_worse_end(&self, node: NodeId) -> bool {
+        let links_of = |end| self.faulty_links().filter(move |it| [it.0, it.1].contains(&end));
+        let own = links_of(node).count();
+        links_of(node).any(|(one, other)| links_of(one).count().max(links_of(other).count()) <= own)
+    }
+
     /// The peers whose heartbeats have ended or are late.
     pub fn unheard_peers(&self) -> impl Iterator<Item = NodeId> {
         self.peers.iter().filter(|(_, peer)| peer.is_unheard()).map(|(node, _)| *node)
@@ -258,6 +265,28 @@ impl Conditions {
         let (own, mut reached) =
             (count(self.node), self.peers.keys().filter(|it| self.reaches(**it)));
         self.own.is_cut_off || reached.any(|peer| count(*peer) < own)
+    }
+
+    /// Whether the `peer`'s heartbeats still come, over an election timeout late, and it has been cut off of late.
+    fn is_late_everywhere(&self, peer: &Peer) -> bool {
+        let (now, timeout) = (self.now, self.election_timeout);
+        peer.recent_echo(now, timeout).is_some_and(|it| it.arrived.since(it.sent) >= timeout)
+            && peer.cut_off_at.is_some_and(|at| now.since(at) < STEADY_TIMEOUTS * timeout)
+    }
+
+    /// Whether most `voters` still answer, and all that do are late everywhere. Clients would do no better on any of them.
+    fn are_all_late(&self, voters: &[NodeId]) -> bool {
+        let answers = |peer: &&Peer| peer.recent_echo(self.now, self.election_timeout).is_some();
+        let others = || voters.iter().filter_map(|voter| self.peers.get(voter)).filter(answers);
+        2 * (others().count() + usize::from(voters.contains(&self.node))) > voters.len()
+            && others().all(|peer| self.is_late_everywhere(peer))
+    }
+
+    /// Half of the longest round trip to these `voters`, if all of them are late.
+    pub(super) fn delay_of_all(&self, voters: &[NodeId]) -> Option<Duration> {
+        let echo = |voter| self.peers.get(voter)?.recent_echo(self.now, self.election_timeout);
+        let delays = voters.iter().filter_map(echo).map(|it| it.arrived.since(it.sent) / 2);
+        delays.max().filter(|_| self.are_all_late(voters))
     }
 
     /// Whether any node says that it misses another.
@@ -405,8 +434,12 @@ impl Conditions {
 
     /// Whether a `lane` between this node and a group's `leader` is slow, while the group goes on without it.
     pub fn is_left_behind(&self, leader: NodeId, voters: &[NodeId], lane: Lane) -> bool {
-        self.is_lane_slow(self.node, leader, lane)
-            && self.has_quorum(leader, voters, |voter| self.is_slow(leader, voter))
+        let is_left_out = |voter| match lane {
+            // A voter whose calls are stuck still stores entries, so the leader's own callers go on.
+            Lane::Request => self.is_lane_slow(leader, voter, Lane::Append),
+            _ => self.is_slow(leader, voter),
+        };
+        self.is_lane_slow(self.node, leader, lane) && self.has_quorum(leader, voters, is_left_out)
     }
 
     /// Whether calls between two running nodes are lost or late.
@@ -445,8 +478,11 @@ impl Conditions {
     }
 
     /// Whether a group could go on out of this node's reach. Either its calls to the `leader` are stuck, now or often, or it
-    /// reaches no leader, and lacks a majority of the `voters` or one that others reach.
+    /// reaches no leader, and lacks a majority of the `voters` or one that others reach. Links that are all as late cut nobody off.
     pub fn is_cut_off_from(&self, leader: Option<NodeId>, voters: &[NodeId]) -> bool {
+        if self.are_all_late(voters) {
+            return false;
+        }
         let is_starting = self.now.since_start() < CONNECT_TIMEOUTS * self.election_timeout;
         let is_lost = |node: &NodeId| {
             let peer = self.peers.get(node);

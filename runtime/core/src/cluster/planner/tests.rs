@@ -322,6 +322,16 @@ fn a_full_disk_is_relieved() {
 }
 
 #[test]
+fn a_full_disk_gives_no_single_replica_to_an_impaired_node() {
+    let one = Spread::voters(1);
+    let mut cluster = filled("a a a", &one, 300);
+    node(&mut cluster, 1).disk = Some((86 * GIB, 100 * GIB));
+    node(&mut cluster, 2).is_impaired = true;
+    settle(&mut cluster, Measure::Count, 1);
+    assert_eq!(replicas(&cluster), [94, 100, 106]);
+}
+
+#[test]
 fn balancing_begins_beyond_the_threshold() {
     let one = Spread::voters(1);
     for (first, second, expected) in [(110, 90, 0), (111, 89, 11), (3, 0, 0), (4, 0, 2)] {
