@@ -7,8 +7,10 @@
 //!
 //! An operator goes on to the next node when this one is ready. So a node is not ready before its votes count.
 //!
-//! Promise: a replica that is moved here, or away, does not make a node unready. Nor do faulty links, if every node has as many.
+//! Promise: a replica that is moved here, or away, does not make a node unready. Nor do faulty links, if every node has as many
+//! and this one still serves.
 
+use std::cell::LazyCell;
 use std::sync::atomic::Ordering::SeqCst;
 
 use polyraft_core::cluster::registry::{
@@ -16,10 +18,11 @@ use polyraft_core::cluster::registry::{
 };
 use polyraft_core::ids::{GroupId, NodeId, Term};
 use polyraft_core::ports::Contact;
-use polyraft_core::status::{GroupStatus, Health};
+use polyraft_core::status::{GroupStatus, Health, Role};
 
 use crate::control::{lone_start, registry_client};
 use crate::directory::bypass::Bypass;
+use crate::directory::fitness::kind_of;
 use crate::directory::{Directory, GroupCell};
 use crate::disk::log_writer_progress::STALL_MAX;
 use crate::node::node_parts::NodeParts;
@@ -49,10 +52,11 @@ fn reasons(parts: &NodeParts, counts: fn(GroupId) -> bool) -> Vec<String> {
         let has_worse_links = parts.directory.fitness.conditions().has_worse_links();
         let (groups, registry) =
             (parts.directory.groups().into_iter(), parts.registry_view().newest());
+        let leads_none = LazyCell::new(|| leads_none_outside_topics(parts));
         for (id, cell) in groups.filter(|(id, cell)| counts(*id) && !cell.has_left()) {
             let is_new_ignored = arrival.is_empty() && (has_registry || id == REGISTRY_GROUP);
-            let Some(why) = replica_trouble(parts, (id, &cell), is_new_ignored, has_worse_links)
-            else {
+            let is_worse = has_worse_links || refuses_callers(parts, (id, &cell)) && *leads_none;
+            let Some(why) = replica_trouble(parts, (id, &cell), is_new_ignored, is_worse) else {
                 continue;
             };
             let title = cell.with_status(|status| title_of(status, registry.as_deref()));
@@ -92,16 +96,33 @@ fn reasons(parts: &NodeParts, counts: fn(GroupId) -> bool) -> Vec<String> {
     reasons
 }
 
+fn is_outside_topics(status: &GroupStatus) -> bool {
+    status.group != REGISTRY_GROUP && kind_of(&status.name).is_empty()
+}
+
+/// Whether services send away the clients of this group, which is outside of topics.
+fn refuses_callers(parts: &NodeParts, (id, cell): (GroupId, &GroupCell)) -> bool {
+    parts.is_cut_off_from(id)
+        && !parts.is_served_by_detour(id)
+        && cell.with_status(is_outside_topics)
+}
+
+/// Otherwise its peers may send their clients here, and a load balancer must keep it.
+fn leads_none_outside_topics(parts: &NodeParts) -> bool {
+    let leads = |status: &GroupStatus| status.role == Role::Leader && is_outside_topics(status);
+    !parts.directory.groups().iter().any(|(_, cell)| cell.with_status(leads))
+}
+
 /// Why clients cannot count on a replica here. A faulty link counts only if they would do better elsewhere, or have no detour.
 fn replica_trouble(
     parts: &NodeParts,
     (id, cell): (GroupId, &GroupCell),
     is_new_ignored: bool,
-    has_worse_links: bool,
+    is_worse: bool,
 ) -> Option<String> {
     let is_cut_off = parts.is_cut_off_from(id);
     let stuck = cell.bypass.get().filter(|it| it.is_stuck());
-    let bypass = stuck.or((is_cut_off && has_worse_links).then_some(Bypass::SlowLink));
+    let bypass = stuck.or((is_cut_off && is_worse).then_some(Bypass::SlowLink));
     let has_detour = is_cut_off && bypass.is_none() && parts.is_served_by_detour(id);
     cell.with_status(|status| match status.health {
         Health::Healthy if has_detour => None,

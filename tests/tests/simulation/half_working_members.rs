@@ -158,8 +158,8 @@ fn a_group_of_two_leaves_its_half_working_voter() {
 
 #[test]
 fn a_move_that_would_stop_clients_at_an_obstacle_is_a_risk() {
-    let cases: [(Obstacle, &[u64], &[u64], Option<&str>); 6] = [
-        (Obstacle::LowSpace, &[3], &[1, 3], Some("full disks")),
+    let cases = [
+        (Obstacle::LowSpace, &[3][..], &[1, 3][..], Some("full disks")),
         (Obstacle::LowSpace, &[3, 4], &[1, 3, 4], Some("full disks")),
         (Obstacle::LowSpace, &[3], &[1, 3, 4], None),
         (Obstacle::LowSpace, &[2, 3], &[2, 3, 4], None),

@@ -11,6 +11,7 @@ mod divergent_tails;
 mod far_reads;
 mod fuzz_corpus;
 mod half_working;
+mod half_working_links;
 mod half_working_members;
 #[path = "../../../runtime/node/examples/job_queue.rs"]
 #[allow(dead_code, reason = "only its test runs here")]

@@ -46,10 +46,12 @@ impl EventMemory {
     }
 
     /// Counts what a watcher has read to catch up. Its client may never take that, so it keeps only the first revisions, up to an
-    /// eighth of what is free. It always keeps one. Also returns the first revision that was dropped.
-    pub fn keep_first(&self, events: &mut Vec<Event>) -> (Charge, Option<i64>) {
+    /// eighth of what is free, or of the bytes that it has `sent`: a client that reads is spared repeated reads.
+    ///
+    /// It always keeps one revision, and adds to `sent`. Also returns the first revision that was dropped.
+    pub fn keep_first(&self, events: &mut Vec<Event>, sent: &mut usize) -> (Charge, Option<i64>) {
         let revision = |event: &Event| event.kv.as_ref().map(|kv| kv.mod_revision);
-        let bytes_max = (self.free_bytes() / 8).max(CATCH_UP_BYTES_MIN);
+        let bytes_max = (self.free_bytes().max(*sent) / 8).max(CATCH_UP_BYTES_MIN);
         let (mut bytes, mut len) = (0, 0);
         for transaction in events.chunk_by(|a, b| revision(a) == revision(b)) {
             let more = bytes + transaction.iter().map(bytes_of).sum::<usize>();
@@ -61,6 +63,7 @@ impl EventMemory {
         let dropped = events.get(len).and_then(revision);
         events.truncate(len);
         events.shrink_to_fit();
+        *sent = sent.saturating_add(bytes);
         (self.charge(bytes), dropped)
     }
 
@@ -105,15 +108,18 @@ mod tests {
             Event { kv: Some(kv), ..Event::default() }
         };
         let memory = EventMemory::new(1 << 20);
-        let keep = || {
+        let keep = |sent: &mut usize| {
             let mut events = Vec::from([3, 3, 5, 6, 6].map(event));
-            let (charge, dropped) = memory.keep_first(&mut events);
+            let (charge, dropped) = memory.keep_first(&mut events, sent);
             (charge, (events.len(), dropped))
         };
-        let (charges, mut kept): (Vec<_>, Vec<_>) = std::iter::repeat_with(keep).take(50).unzip();
+        let (charges, mut kept): (Vec<_>, Vec<_>) =
+            std::iter::repeat_with(|| keep(&mut 0)).take(50).unzip();
         kept.dedup();
         assert_eq!(kept, [(5, None), (3, Some(6)), (2, Some(5))]);
+        let mut sent = 0;
+        assert!((0..20).any(|_| keep(&mut sent).1 == (5, None)), "a client that reads gets more");
         drop(charges);
-        assert_eq!(keep().1, (5, None));
+        assert_eq!(keep(&mut 0).1, (5, None));
     }
 }

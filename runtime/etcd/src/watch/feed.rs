@@ -247,7 +247,7 @@ impl Feed {
         let Interest { key, range_end, previous: prev_kv, may_be_cut, .. } = interest.clone();
         let mut request = Events { after: 0, key, range_end, prev_kv, by_keys: true, feed: 0 };
         let (mut room, mut has_read) = (self.room(), false);
-        let event_memory = self.table().event_memory.clone();
+        let (event_memory, mut sent) = (self.table().event_memory.clone(), 0);
         loop {
             let alone = to.read_alone().await;
             request.after = next - 1;
@@ -277,7 +277,8 @@ impl Feed {
             }
             events.retain(|event| interest.wants(event));
             // A large revision is charged to its room.
-            let kept = (!room.is_charged()).then(|| event_memory.keep_first(&mut events));
+            let kept =
+                (!room.is_charged()).then(|| event_memory.keep_first(&mut events, &mut sent));
             let (charge, dropped) = kept.unzip();
             next = dropped.flatten().unwrap_or(next.max(upto + 1));
             (request.by_keys, has_read) = (by_keys, true);

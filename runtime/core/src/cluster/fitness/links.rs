@@ -235,11 +235,11 @@ impl Conditions {
         all.filter(|(_, since)| self.has_lasted(Some(**since))).map(|(link, _)| *link)
     }
 
-    /// Whether `node` has a faulty link whose other end has no more of them.
+    /// Whether `node` has a faulty link whose other end has fewer of them, or as many and a lower id.
     pub(super) fn is_worse_end(&self, node: NodeId) -> bool {
         let links_of = |end| self.faulty_links().filter(move |it| [it.0, it.1].contains(&end));
-        let own = links_of(node).count();
-        links_of(node).any(|(one, other)| links_of(one).count().max(links_of(other).count()) <= own)
+        let rank = |end| (links_of(end).count(), end);
+        links_of(node).any(|(one, other)| rank(one).max(rank(other)).1 == node)
     }
 
     /// The peers whose heartbeats have ended or are late.
@@ -274,12 +274,18 @@ impl Conditions {
             && peer.cut_off_at.is_some_and(|at| now.since(at) < STEADY_TIMEOUTS * timeout)
     }
 
-    /// Whether most `voters` still answer, and all that do are late everywhere. Clients would do no better on any of them.
+    /// Whether most nodes and most `voters` still answer, and all those voters are late everywhere. Clients would do no better on any of them.
     fn are_all_late(&self, voters: &[NodeId]) -> bool {
-        let answers = |peer: &&Peer| peer.recent_echo(self.now, self.election_timeout).is_some();
-        let others = || voters.iter().filter_map(|voter| self.peers.get(voter)).filter(answers);
+        let answers = |peer: &Peer| peer.recent_echo(self.now, self.election_timeout).is_some();
+        let others = || voters.iter().filter(|voter| self.peers.get(voter).is_some_and(answers));
+        // A node is also cut off if most nodes are dead, while it reaches the other voters well.
+        let doubts_the_rest = |voter: &NodeId| {
+            let said = self.peers[voter].said.as_ref();
+            said.is_some_and(|said| others().all(|it| it == voter || said.doubted.contains(it)))
+        };
         2 * (others().count() + usize::from(voters.contains(&self.node))) > voters.len()
-            && others().all(|peer| self.is_late_everywhere(peer))
+            && 2 * (self.peers.values().filter(|it| answers(it)).count() + 1) > self.peers.len() + 1
+            && others().all(|it| self.is_late_everywhere(&self.peers[it]) && doubts_the_rest(it))
     }
 
     /// Half of the longest round trip to these `voters`, if all of them are late.
