@@ -149,8 +149,6 @@ fn anonymous_bytes() -> u64 {
 
 async fn lies(seed: u64, panics: &AtomicU64) {
     let mut options = MemoryOptions::new(Threads::One, seed);
-    // A lie can make two replicas follow each other, and pass a read to and fro until one times out. So time must pass.
-    options.weather.delay = Duration::from_millis(1);
     let (sent, lying) = (Sent::default(), Arc::new(AtomicBool::new(false)));
     let (seen, is_lie) = (sent.clone(), lying.clone());
     options.observe = Arc::new(move |from, to, lane, frame| {

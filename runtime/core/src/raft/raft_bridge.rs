@@ -17,8 +17,7 @@
 //!   its entries would be appended at wrong places. The leader probes again at the next heartbeat.
 //!
 //! A read's context is in an entry for raft-rs and in `context` for us, so that a read without an
-//! entry, on which raft-rs panics, cannot be expressed. A `MsgReadIndex` that raft-rs passes on for
-//! another replica leaves as this replica's own; its answer is then ignored, and the reader retries.
+//! entry, on which raft-rs panics, cannot be expressed.
 
 use bytes::Bytes;
 use raft::eraftpb;

@@ -247,6 +247,10 @@ impl<W, R> Replica<W, R> {
         if self.would_break_stickiness(sender, &message) || self.takes_back(sender, &message) {
             return Ok(());
         }
+        // raft-rs would pass it on to this replica's leader, whose answer never reaches the reader. That one asks again.
+        if message.kind == RaftKind::ReadIndex && self.raft.raft.state != StateRole::Leader {
+            return Ok(());
+        }
         self.meet(Member { replica: sender, node: from });
         let (term, floor, commit) = (message.term.get(), message.compact_floor, message.commit);
         let is_refused_vote = message.kind == RaftKind::RequestVoteResponse && message.reject;

@@ -284,8 +284,8 @@ impl Conditions {
             said.is_some_and(|said| others().all(|it| it == voter || said.doubted.contains(it)))
         };
         2 * (others().count() + usize::from(voters.contains(&self.node))) > voters.len()
-            && 2 * (self.peers.values().filter(|it| answers(it)).count() + 1) > self.peers.len() + 1
             && others().all(|it| self.is_late_everywhere(&self.peers[it]) && doubts_the_rest(it))
+            && 2 * (self.peers.values().filter(|it| answers(it)).count() + 1) > self.peers.len() + 1
     }
 
     /// Half of the longest round trip to these `voters`, if all of them are late.

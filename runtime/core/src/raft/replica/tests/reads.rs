@@ -54,6 +54,18 @@ fn a_follower_reads_at_its_leaders_index() {
     assert_eq!(take(&mut replica), ["read r 42"]);
 }
 
+/// Goal: two replicas that follow each other do not pass a read to and fro.
+#[test]
+fn a_follower_does_not_pass_on_a_peers_read() {
+    let mut replica = replica(3);
+    step(&mut replica, 2, message(RaftKind::Heartbeat, 1));
+    take(&mut replica);
+    replica.on_persisted(ReadyNumber::new(1));
+    take(&mut replica);
+    step(&mut replica, 3, RaftMessage { context: context(1), ..message(RaftKind::ReadIndex, 0) });
+    assert_eq!(take(&mut replica), [""; 0]);
+}
+
 #[test]
 fn readers_share_a_round() {
     let mut leader = leader();
