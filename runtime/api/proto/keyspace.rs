@@ -310,6 +310,9 @@ pub struct Events {
     /// An `after` beyond every revision ends that.
     #[prost(uint64, tag = "6")]
     pub feed: u64,
+    /// Unless 0, the answer ends once it has more bytes than this. Release 0.1.2 ignores it.
+    #[prost(uint64, tag = "7")]
+    pub bytes_max: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct History {

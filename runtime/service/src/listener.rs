@@ -32,7 +32,7 @@ use hyper_util::server::conn::auto;
 use rustix::net::{RecvFlags, recv};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, Interest};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, watch};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SemaphorePermit, watch};
 use tokio::task::JoinSet;
 use tonic::codegen::Service;
 
@@ -87,6 +87,19 @@ pub trait Shortcut: Send + Sync {
 #[derive(Clone)]
 pub struct Place {
     _permits: Arc<(Option<OwnedSemaphorePermit>, Option<SemaphorePermit<'static>>)>,
+    close: Arc<Notify>,
+}
+
+impl Place {
+    /// Closes an HTTP connection, and drops what it has not sent. The owner of an upgraded one must heed [`Self::closed`].
+    pub fn close(&self) {
+        self.close.notify_one();
+    }
+
+    /// Resolves after [`Self::close`], for the one task that owns the connection. Cancel safe.
+    pub async fn closed(&self) {
+        self.close.notified().await;
+    }
 }
 
 /// A connection of [`Listener::serve_streams`].
@@ -256,8 +269,8 @@ impl Listener {
             }
             // An answer in two writes would wait 40 ms for the client's delayed acknowledgement of the first.
             let _ = stream.set_nodelay(true);
-            let client =
-                Client { peer, user: None, place: Place { _permits: Arc::new((own, common)) } };
+            let place = Place { _permits: Arc::new((own, common)), close: Arc::default() };
+            let client = Client { peer, user: None, place };
             connections.spawn(serve(stream, client, self.tls.clone(), stop.clone()));
         }
         // Clients find another node at once, instead of waiting in the backlog.
@@ -386,7 +399,7 @@ async fn serve_stream(
     routes: Handlers,
     mut stop: watch::Receiver<bool>,
 ) {
-    let peer = client.peer;
+    let (peer, place) = (client.peer, client.place.clone());
     let service = service_fn(move |request| routes.answer(request, &client));
     let http = http();
     let mut connection = pin!(
@@ -394,6 +407,7 @@ async fn serve_stream(
     );
     let served = tokio::select! {
         served = behind_others(connection.as_mut()) => served,
+        () = place.closed() => Ok(()),
         () = stopped(&mut stop) => {
             connection.as_mut().graceful_shutdown();
             connection.await

@@ -28,6 +28,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use bytes::Bytes;
 use futures_core::Stream;
+use polyraft_service::listener::Place;
 use prost_reflect::MethodDescriptor;
 use serde_json::json;
 use tokio::time::Instant;
@@ -105,6 +106,7 @@ impl Gateway {
             let mut first =
                 if is_prompt { until(deadline, frames.next_len()).await? } else { None };
             let room = head.extensions.remove::<LineRoom>();
+            let connection = from.extensions.get::<Place>().cloned();
             return Ok(Answer::Lines(produced(QUEUE_MAX, |out| {
                 until(deadline, async move {
                     while let Some(len) = match first.take() {
@@ -116,7 +118,7 @@ impl Gateway {
                             translator.text_of(frames.take(len).await?, kind.clone(), around).await
                         };
                         let line = match &room {
-                            Some(room) => room.charge(len, line).await?,
+                            Some(room) => room.charge(len, connection.clone(), line).await?,
                             None => line.await?,
                         };
                         out.send(line).await?;

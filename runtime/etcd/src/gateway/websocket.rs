@@ -19,6 +19,7 @@ use tonic::Status;
 
 use super::bodies::REQUEST_BYTES_MAX;
 use super::{Answer, Gateway, failure_line, failure_text, method_at, refusal};
+use crate::limits::line_room::charged;
 use crate::wire::received::{PAUSE_MAX, Received, Sender, produced};
 
 /// Between two pings, which find a client that has vanished.
@@ -49,13 +50,21 @@ pub(super) async fn upgrade(
         parts.headers.entry(AUTHORIZATION).or_insert(token);
     }
     // The connection leaves its listener, and must go on counting there.
-    let place = parts.extensions.remove::<Place>();
+    let place = parts.extensions.get::<Place>().cloned();
     let upgrade = upgrade.protocols(["Bearer"]).read_buffer_size(READ_BYTES);
     upgrade.max_message_size(REQUEST_BYTES_MAX).on_upgrade(async move |socket| {
         let (requests, asked) = mpsc::channel(1);
         let answers = produced(1, |out| answer(gateway, method, parts, asked, out));
-        serve(socket, requests, answers).await;
-        drop(place);
+        let closed = async {
+            match &place {
+                Some(place) => place.closed().await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            () = serve(socket, requests, answers) => {}
+            () = closed => {}
+        }
     })
 }
 
@@ -77,9 +86,10 @@ async fn answer(
         false => Body::from(asked.recv().await.transpose()?.unwrap_or_default()),
     };
     match gateway.answer(&method, &parts, body).await {
-        Ok(Answer::One(text, _room)) => {
-            out.send(text).await?;
-            out.taken().await
+        Ok(Answer::One(text, None)) => out.send(text).await,
+        Ok(Answer::One(text, Some(room))) => {
+            let connection = parts.extensions.get::<Place>().cloned();
+            out.send(charged(text, connection, move || room.is_wanted())).await
         }
         Ok(Answer::Lines(mut lines)) => {
             while let Some(line) = lines.0.recv().await {

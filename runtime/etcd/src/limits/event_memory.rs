@@ -45,29 +45,13 @@ impl EventMemory {
         Arc::new(CountedEvent { _charge: self.charge(bytes_of(&event)), event })
     }
 
-    /// Counts what a watcher has read to catch up. Its client may never take that, so it keeps only the first revisions, up to an
-    /// eighth of what is free, or of the bytes that it has `sent`: a client that reads is spared repeated reads.
-    ///
-    /// It always keeps one revision, and adds to `sent`. Also returns the first revision that was dropped.
-    pub fn keep_first(&self, events: &mut Vec<Event>, sent: &mut usize) -> (Charge, Option<i64>) {
-        let revision = |event: &Event| event.kv.as_ref().map(|kv| kv.mod_revision);
-        let bytes_max = (self.free_bytes().max(*sent) / 8).max(CATCH_UP_BYTES_MIN);
-        let (mut bytes, mut len) = (0, 0);
-        for transaction in events.chunk_by(|a, b| revision(a) == revision(b)) {
-            let more = bytes + transaction.iter().map(bytes_of).sum::<usize>();
-            if more > bytes_max && len > 0 {
-                break;
-            }
-            (bytes, len) = (more, len + transaction.len());
-        }
-        let dropped = events.get(len).and_then(revision);
-        events.truncate(len);
-        events.shrink_to_fit();
-        *sent = sent.saturating_add(bytes);
-        (self.charge(bytes), dropped)
+    /// What a watcher may read at once to catch up. Its client may never take that, so it is an eighth of what is free, or of the
+    /// bytes that the client has taken so far: one that reads is spared many small slices.
+    pub fn slice_bytes_max(&self, taken_bytes: usize) -> usize {
+        (self.free_bytes().max(taken_bytes) / 8).max(CATCH_UP_BYTES_MIN)
     }
 
-    fn charge(&self, bytes: usize) -> Charge {
+    pub fn charge(&self, bytes: usize) -> Charge {
         self.bytes.fetch_add(bytes, Relaxed);
         Charge { total: self.bytes.clone(), bytes }
     }
@@ -89,6 +73,12 @@ impl Default for EventMemory {
     }
 }
 
+impl Charge {
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+}
+
 impl Drop for Charge {
     fn drop(&mut self) {
         self.total.fetch_sub(self.bytes, Relaxed);
@@ -98,28 +88,14 @@ impl Drop for Charge {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::messages::mvccpb::KeyValue;
 
     #[test]
-    fn watchers_that_catch_up_keep_fewer_revisions_while_others_hold_the_memory() {
-        let event = |mod_revision| {
-            let value = vec![0; 10_000].into();
-            let kv = KeyValue { value, mod_revision, ..KeyValue::default() };
-            Event { kv: Some(kv), ..Event::default() }
-        };
+    fn watchers_that_catch_up_read_less_while_others_hold_the_memory() {
         let memory = EventMemory::new(1 << 20);
-        let keep = |sent: &mut usize| {
-            let mut events = Vec::from([3, 3, 5, 6, 6].map(event));
-            let (charge, dropped) = memory.keep_first(&mut events, sent);
-            (charge, (events.len(), dropped))
-        };
-        let (charges, mut kept): (Vec<_>, Vec<_>) =
-            std::iter::repeat_with(|| keep(&mut 0)).take(50).unzip();
-        kept.dedup();
-        assert_eq!(kept, [(5, None), (3, Some(6)), (2, Some(5))]);
-        let mut sent = 0;
-        assert!((0..20).any(|_| keep(&mut sent).1 == (5, None)), "a client that reads gets more");
-        drop(charges);
-        assert_eq!(keep(&mut 0).1, (5, None));
+        let held = memory.charge(2 << 20);
+        assert_eq!(memory.slice_bytes_max(0), CATCH_UP_BYTES_MIN);
+        assert_eq!(memory.slice_bytes_max(8 << 20), 1 << 20, "a client that reads gets more");
+        drop(held);
+        assert_eq!(memory.slice_bytes_max(0), 128 << 10);
     }
 }

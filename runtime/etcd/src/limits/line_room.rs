@@ -1,18 +1,20 @@
 //! Line room: the memory of large messages of JSON streams, charged to their keyspace until the connection has sent them.
 //!
 //! gRPC streams share their events and encode them in parts. A JSON stream needs a whole copy of each message, because
-//! clients expect one message in each chunk.
+//! clients expect one message in each chunk. Only closing the connection takes such a copy back from a client that stands in the way.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use polyraft::GroupId;
+use polyraft_service::listener::Place;
+use tokio::sync::{Mutex, oneshot};
 use tonic::Status;
 
 use super::Limit;
-use super::room::SMALL_BYTES;
-use super::shares::{Shares, Turn};
+use super::room::{SMALL_BYTES, UNREAD_MAX};
+use super::shares::Shares;
 
 /// KiB of encoded messages at once, for a keyspace. A larger message takes that whole share.
 const KEYSPACE_KIB: usize = 32 << 10;
@@ -20,6 +22,8 @@ const KEYSPACE_KIB: usize = 32 << 10;
 pub(crate) const NODE_BYTES_MAX: usize = 256 << 20;
 /// Longest that a message waits for them.
 const WAIT_MAX: Duration = Duration::from_secs(120);
+/// A client has [`UNREAD_MAX`] for a line that others wait behind, and a second for this many bytes.
+const BYTES_PER_SECOND_MIN: usize = 2 << 20;
 
 /// Those of a node with `node_bytes` for them. One keyspace never takes all.
 pub(crate) fn shares(node_bytes: usize) -> Arc<Shares> {
@@ -27,17 +31,19 @@ pub(crate) fn shares(node_bytes: usize) -> Arc<Shares> {
     Arc::new(Shares::new(Limit::Memory, "large JSON messages", kib, usize::MAX))
 }
 
-/// One keyspace's part.
+/// One stream's access to its keyspace's part.
 #[derive(Clone)]
 pub(crate) struct LineRoom {
     shares: Arc<Shares>,
     keyspace: GroupId,
+    /// Held with a line, so that a stream never counts as waiting for its own memory.
+    one_line: Arc<Mutex<()>>,
 }
 
 /// A line that keeps its room.
 struct Charged {
     line: Bytes,
-    _turn: Turn,
+    _is_unsent: oneshot::Sender<()>,
 }
 
 impl AsRef<[u8]> for Charged {
@@ -46,27 +52,59 @@ impl AsRef<[u8]> for Charged {
     }
 }
 
+/// A `line` that keeps `is_wanted`, and with it its memory, until it is dropped. If that takes too long while others wait, the
+/// `connection` is closed.
+pub(crate) fn charged(
+    line: Bytes,
+    connection: Option<Place>,
+    is_wanted: impl Fn() -> bool + Send + 'static,
+) -> Bytes {
+    let (is_unsent, mut sent) = oneshot::channel();
+    let bytes = line.len();
+    tokio::spawn(async move {
+        let mut wait = UNREAD_MAX + Duration::from_secs((bytes / BYTES_PER_SECOND_MIN) as u64);
+        while tokio::time::timeout(wait, &mut sent).await.is_err() {
+            if let Some(connection) = connection.as_ref().filter(|_| is_wanted()) {
+                Limit::Memory.count_refusal();
+                tracing::warn!(
+                    bytes,
+                    "closing a connection: others wait for the memory of its unread JSON message"
+                );
+                connection.close();
+            }
+            wait = UNREAD_MAX / 10;
+        }
+    });
+    Bytes::from_owner(Charged { line, _is_unsent: is_unsent })
+}
+
 impl LineRoom {
     pub(crate) fn new(shares: Arc<Shares>, keyspace: GroupId) -> Self {
-        Self { shares, keyspace }
+        Self { shares, keyspace, one_line: Arc::default() }
     }
 
     /// Waits for the room of a message of `bytes`, and then for its `line`, which holds the room until it is dropped.
     pub async fn charge(
         &self,
         bytes: usize,
+        connection: Option<Place>,
         line: impl Future<Output = Result<Bytes, Status>>,
     ) -> Result<Bytes, Status> {
         if bytes as u64 <= SMALL_BYTES {
             return line.await;
         }
+        let one_line = self.one_line.clone().lock_owned().await;
         let kib = bytes.div_ceil(1 << 10).min(KEYSPACE_KIB) as u32;
         let turn = self.shares.turn_within(self.keyspace, (kib, WAIT_MAX), || {
             format!(
                 "polyraft: other JSON streams have not read their large messages for {WAIT_MAX:?}"
             )
         });
-        Ok(Bytes::from_owner(Charged { _turn: turn.await?, line: line.await? }))
+        let turn = turn.await?;
+        Ok(charged(line.await?, connection, move || {
+            let _held = &one_line;
+            turn.is_wanted()
+        }))
     }
 }
 
@@ -77,14 +115,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_unsent_line_holds_up_only_large_lines_of_its_keyspace() {
         let shares = shares(0);
-        let [a, b] = [1, 2].map(|id| LineRoom::new(shares.clone(), GroupId::new(id)));
+        let [stalled, a, b] = [1, 1, 2].map(|id| LineRoom::new(shares.clone(), GroupId::new(id)));
         let line = || async { Ok(Bytes::from("line")) };
-        let unsent = a.charge(usize::MAX, line()).await.unwrap();
-        a.charge(SMALL_BYTES as usize, line()).await.unwrap();
-        b.charge(1 << 20, line()).await.unwrap();
+        let unsent = stalled.charge(usize::MAX, None, line()).await.unwrap();
+        a.charge(SMALL_BYTES as usize, None, line()).await.unwrap();
+        b.charge(1 << 20, None, line()).await.unwrap();
         let never_built = async { panic!("it has no room") };
-        assert!(a.charge(1 << 20, never_built).await.unwrap_err().message().contains("JSON"));
+        assert!(a.charge(1 << 20, None, never_built).await.unwrap_err().message().contains("JSON"));
         drop(unsent);
-        assert_eq!(a.charge(1 << 20, line()).await.unwrap(), "line");
+        assert_eq!(a.charge(1 << 20, None, line()).await.unwrap(), "line");
     }
 }

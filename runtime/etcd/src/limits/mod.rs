@@ -82,8 +82,12 @@ pub(crate) enum Limit {
 impl Limit {
     /// Counts a refusal, and says it.
     pub fn refuse(self, message: impl Into<String>) -> Status {
-        refusals(REQUEST_LIMITS[self as usize]).increment(1);
+        self.count_refusal();
         Status::resource_exhausted(message)
+    }
+
+    fn count_refusal(self) {
+        refusals(REQUEST_LIMITS[self as usize]).increment(1);
     }
 }
 

@@ -22,9 +22,7 @@ use crate::wire::received::{Received, produced};
 /// Answers up to this size are not charged.
 pub(crate) const SMALL_BYTES: u64 = 64 << 10;
 /// Longest that the client of a charged answer may read nothing while others wait for its memory.
-const UNREAD_MAX: Duration = Duration::from_secs(5);
-/// Longest that a watcher waits for the memory of one revision.
-const WATCHER_WAIT_MAX: Duration = Duration::from_secs(120);
+pub(super) const UNREAD_MAX: Duration = Duration::from_secs(5);
 /// Bytes of such an answer that go to its connection at once.
 const PIECE_BYTES: usize = 128 << 10;
 /// How much more an answer waits for than it had.
@@ -59,6 +57,17 @@ impl Memory {
             setting,
             answer_bytes_max,
             shares: Shares::new(Limit::Memory, "large answers", units, 1 << 16),
+        }
+    }
+
+    /// Refuses an answer that is too large for any room.
+    pub fn check(&self, bytes: u64) -> Result<(), Status> {
+        let (max, setting) = (self.answer_bytes_max, self.setting);
+        match bytes > max {
+            true => Err(Limit::Answer.refuse(format!(
+                "polyraft: the answer has more than {max} bytes ({setting}); ask for fewer keys at once"
+            ))),
+            false => Ok(()),
         }
     }
 }
@@ -102,7 +111,7 @@ pub(crate) fn in_pieces(
         for piece in pieces {
             let mut sent = std::pin::pin!(out.send_in_time(piece));
             while tokio::time::timeout(UNREAD_MAX, &mut sent).await.ok().transpose()?.is_none() {
-                if room.turn.as_ref().is_some_and(Turn::is_wanted) {
+                if room.is_wanted() {
                     return Err(Limit::Memory.refuse(format!(
                         "polyraft: a large answer was not read for {UNREAD_MAX:?}, and others wait for its memory"
                     )));
@@ -123,26 +132,11 @@ pub(crate) struct Room {
     tears: u32,
     /// For memory, over all tries.
     waited: Duration,
-    wait_max: Duration,
 }
 
 impl Room {
     pub fn new(memory: Arc<Memory>, keyspace: GroupId) -> Self {
-        Self {
-            memory,
-            keyspace,
-            turn: None,
-            bytes: 0,
-            tears: 0,
-            waited: Duration::ZERO,
-            wait_max: WAIT_MAX,
-        }
-    }
-
-    /// The same for a watcher. It waits longer: all watchers of a large revision ask at once, and one that is cancelled must
-    /// list its keys again.
-    pub fn of_watcher(memory: Arc<Memory>, keyspace: GroupId) -> Self {
-        Self { wait_max: WATCHER_WAIT_MAX, ..Self::new(memory, keyspace) }
+        Self { memory, keyspace, turn: None, bytes: 0, tears: 0, waited: Duration::ZERO }
     }
 
     /// Bytes that the answer may have now.
@@ -162,13 +156,12 @@ impl Room {
 
     /// Refuses an answer that is too large for any room.
     pub fn check(&self, bytes: u64) -> Result<(), Status> {
-        let (max, setting) = (self.bytes_max(), self.memory.setting);
-        match bytes > max {
-            true => Err(Limit::Answer.refuse(format!(
-                "polyraft: the answer has more than {max} bytes ({setting}); ask for fewer keys at once"
-            ))),
-            false => Ok(()),
-        }
+        self.memory.check(bytes)
+    }
+
+    /// Whether others may be waiting for its memory.
+    pub fn is_wanted(&self) -> bool {
+        self.turn.as_ref().is_some_and(Turn::is_wanted)
     }
 
     /// Makes room for an answer of `bytes`, without waiting.
@@ -210,11 +203,11 @@ impl Room {
         self.check(bytes)?;
         self.shrink_to(0);
         let bytes = bytes.saturating_mul(GROWTH).min(self.memory.answer_bytes_max);
-        let (wait_max, setting) = (self.wait_max, self.memory.setting);
-        let (wait, began) = (wait_max.saturating_sub(self.waited), Instant::now());
+        let setting = self.memory.setting;
+        let (wait, began) = (WAIT_MAX.saturating_sub(self.waited), Instant::now());
         let turn = self.memory.shares.turn_within(self.keyspace, (kib(bytes), wait), || {
             format!(
-                "polyraft: other large answers have held the memory for {wait_max:?} ({setting})"
+                "polyraft: other large answers have held the memory for {WAIT_MAX:?} ({setting})"
             )
         });
         let turn = turn.await;
@@ -271,8 +264,6 @@ mod tests {
         waiting.after(Stop::NoRoom(MIB)).await.unwrap();
         waiting.after(Stop::NoRoom(9 * MIB)).await.unwrap_err();
         assert_eq!(began.elapsed().as_secs(), WAIT_MAX.as_secs());
-        Room::of_watcher(memory, GroupId::new(1)).after(Stop::NoRoom(9 * MIB)).await.unwrap_err();
-        assert_eq!(began.elapsed().as_secs(), (WAIT_MAX + WATCHER_WAIT_MAX).as_secs());
     }
 
     #[tokio::test(start_paused = true)]

@@ -58,11 +58,13 @@ pub(super) fn history(
     let by_keys = of_keys.is_some();
     let Written { keys, mut next } =
         of_keys.map_or_else(|| written(reader, range, first, may_end), Ok)?;
+    let bytes_max =
+        if request.bytes_max == 0 { BYTES_MAX } else { request.bytes_max.min(BYTES_MAX) };
     let mut events = Vec::new();
     for (revision, key) in keys {
         reader.budget.visit_row();
         let is_late = reader.budget.is_late() || revision > first && reader.budget.is_overdue();
-        if (reader.budget.held() > BYTES_MAX || is_late) && may_end(revision) {
+        if (reader.budget.held() > bytes_max || is_late) && may_end(revision) {
             next = Some(revision);
             break;
         }
@@ -248,6 +250,7 @@ mod tests {
         }
         let large = ask(&store, after(5_001));
         assert_eq!((large.events.len(), large.upto), (2, 5_003));
+        assert_eq!(ask(&store, Events { bytes_max: 1, ..after(5_001) }).upto, 5_002);
     }
 
     #[test]

@@ -18,21 +18,21 @@ use std::time::Duration;
 use polyraft::{GroupHandle, LogIndex, ReadError};
 use polyraft_service::mutation::Mutation;
 use tokio::task::AbortHandle;
+use tonic::Status;
 
 use super::delivery::{Delivery, Pick};
 use super::interest::{Index, Interest};
+use super::large_revision::LargeRevision;
 use super::notice::Notice;
 use super::outbox::Outbox;
-use super::past::{Found, Past, asked};
+use super::past::{Found, PAUSE, Past, asked, count_events};
 use crate::limits::event_memory::EventMemory;
-use crate::limits::room::{Memory, Room};
+use crate::limits::room::Memory;
 use crate::messages::keyspace::{Events, History, Slice};
 use crate::messages::mvccpb::Event;
 
 /// Longest that one read waits for a further entry.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
-/// Before a read that failed is repeated.
-const PAUSE: Duration = Duration::from_millis(100);
 /// After events for this many streams, the next ones gather for a millisecond: each stream costs a write to its socket,
 /// however many events it gets.
 const STREAMS_PER_MS: u64 = 5;
@@ -49,8 +49,7 @@ pub(crate) struct Feed {
     /// The id of this node.
     node: u64,
     table: Mutex<Table>,
-    past: Past,
-    memory: Arc<Memory>,
+    past: Arc<Past>,
 }
 
 #[derive(Default)]
@@ -117,6 +116,19 @@ impl Table {
         }
     }
 
+    /// Makes a watcher that wants revision `next` one of those that are up to date. Returns false if it is still behind.
+    fn rejoin(&mut self, id: u64, next: i64) -> bool {
+        if next <= self.revision {
+            return false;
+        }
+        if let Some(watcher) = self.watchers.get_mut(&id) {
+            (watcher.catching_up, watcher.next) = (None, next);
+            metrics::gauge!("polyraft_watchers_behind").decrement(1.0);
+            self.index.insert(id, &watcher.interest);
+        }
+        true
+    }
+
     /// Hands out the events up to `upto`, or the first transactions of them, to watchers that are up to date, all of a stream
     /// at once. Returns those that did not get theirs: their queue or the node's memory is full, they want previous values that the events lack,
     /// or one transaction has too many events for too many of them.
@@ -171,9 +183,9 @@ impl Feed {
         memory: Arc<Memory>,
         event_memory: EventMemory,
     ) -> Arc<Self> {
-        let past = Past::new(group.clone());
+        let past = Past::new(group.clone(), memory, event_memory.clone());
         let table = Mutex::new(Table { event_memory, ..Table::default() });
-        Arc::new(Self { group, node, table, past, memory })
+        Arc::new(Self { group, node, table, past })
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
@@ -229,87 +241,76 @@ impl Feed {
             let (watch, next) = (watcher.watch, watcher.next);
             let (interest, to) = (watcher.interest.clone(), watcher.to.clone());
             let task = tokio::spawn(async move {
-                feed.catch_up(id, watch, &interest, next, to).await;
+                if let Err(last) = feed.catch_up(id, watch, &interest, next, &to).await {
+                    let _ = to.send(last).await;
+                    feed.table().remove(id);
+                }
             });
             watcher.catching_up = Some(task.abort_handle());
             metrics::gauge!("polyraft_watchers_behind").increment(1.0);
         }
     }
 
+    /// Reads for one watcher until it is up to date. The error is the last notice of one that cannot go on.
     async fn catch_up(
-        self: Arc<Self>,
+        &self,
         id: u64,
         watch: i64,
         interest: &Interest,
         mut next: i64,
-        to: Outbox,
-    ) {
+        to: &Outbox,
+    ) -> Result<(), Notice> {
         let Interest { key, range_end, previous: prev_kv, may_be_cut, .. } = interest.clone();
-        let mut request = Events { after: 0, key, range_end, prev_kv, by_keys: true, feed: 0 };
-        let (mut room, mut has_read) = (self.room(), false);
-        let (event_memory, mut sent) = (self.table().event_memory.clone(), 0);
+        let mut request = Events { key, range_end, prev_kv, by_keys: true, ..Events::default() };
+        let mut has_read = false;
+        let mut taken_bytes = 0_usize;
         loop {
             let alone = to.read_alone().await;
-            request.after = next - 1;
-            let History { mut events, upto, compacted, by_keys, .. } =
-                match self.past.read(&request, has_read, &mut room).await {
-                    Ok(Some(history)) => history,
-                    Ok(None) => {
-                        tokio::time::sleep(PAUSE).await;
-                        continue;
-                    }
-                    Err(stop) => {
-                        let Err(status) = room.after(stop).await else { continue };
-                        let (reason, revision) = (status.message().to_owned(), next - 1);
-                        return self
-                            .end(id, Notice::Cancelled { watch, reason, revision }, &to)
-                            .await;
-                    }
-                };
-            if compacted > next {
-                return self.end(id, Notice::Compacted { watch, oldest: compacted }, &to).await;
-            }
-            if upto < next && next <= self.table().revision {
-                // A node of an earlier release may answer from before what the feed has read.
+            let revision = next - 1;
+            let cancelled = |status: Status| Notice::Cancelled {
+                watch,
+                reason: status.message().to_owned(),
+                revision,
+            };
+            request.after = revision;
+            let found = self.past.read(&request, has_read, taken_bytes).await.map_err(cancelled)?;
+            // A node of an earlier release may answer from before what the feed has read.
+            let least = next.min(self.table().revision);
+            let Some(found) = found.filter(|found| found.history.revision >= least) else {
                 drop(alone);
                 tokio::time::sleep(PAUSE).await;
                 continue;
+            };
+            if found.history.compacted > next {
+                return Err(Notice::Compacted { watch, oldest: found.history.compacted });
             }
-            events.retain(|event| interest.wants(event));
-            // A large revision is charged to its room.
-            let kept =
-                (!room.is_charged()).then(|| event_memory.keep_first(&mut events, &mut sent));
-            let (charge, dropped) = kept.unzip();
-            next = dropped.flatten().unwrap_or(next.max(upto + 1));
-            (request.by_keys, has_read) = (by_keys, true);
-            count_events(events.len());
-            let (is_news, held) =
-                (!events.is_empty(), (alone, charge, std::mem::replace(&mut room, self.room())));
-            let notice = Notice::Events { watch, events, revision: next - 1, may_be_cut };
-            if is_news && !to.send_holding(notice, Box::new(held)).await {
-                return; // The stream has ended, and drops its watchers.
-            }
-            let mut table = self.table();
-            if next > table.revision {
-                let Table { index, watchers, .. } = &mut *table;
-                if let Some(watcher) = watchers.get_mut(&id) {
-                    (watcher.catching_up, watcher.next) = (None, next);
-                    metrics::gauge!("polyraft_watchers_behind").decrement(1.0);
-                    index.insert(id, &watcher.interest);
-                }
-                return;
+            (request.by_keys, has_read) = (found.history.by_keys, true);
+            let is_open = if found.rest.is_some() {
+                let large =
+                    LargeRevision::measure(self.past.clone(), &request, interest.clone(), found);
+                let Some(events) = large.await.map_err(cancelled)?.map(Box::new) else {
+                    tokio::time::sleep(PAUSE).await;
+                    continue;
+                };
+                next = events.revision() + 1;
+                taken_bytes = taken_bytes.saturating_add(events.bytes());
+                events.is_done()
+                    || to.send_holding(Notice::Large { watch, events }, Box::new(alone)).await
+            } else {
+                let History { mut events, upto, .. } = found.history;
+                events.retain(|event| interest.wants(event));
+                count_events(events.len());
+                let charge = self.past.charge(&events);
+                next = next.max(upto + 1);
+                taken_bytes = taken_bytes.saturating_add(charge.bytes());
+                let notice = Notice::Events { watch, events, revision: next - 1, may_be_cut };
+                charge.bytes() == 0 || to.send_holding(notice, Box::new((alone, charge))).await
+            };
+            // A stream that has ended drops its watchers.
+            if !is_open || self.table().rejoin(id, next) {
+                return Ok(());
             }
         }
-    }
-
-    fn room(&self) -> Room {
-        Room::of_watcher(self.memory.clone(), self.group.id())
-    }
-
-    /// Sends a watcher's last notice.
-    async fn end(&self, id: u64, notice: Notice, to: &Outbox) {
-        let _ = to.send(notice).await;
-        self.table().remove(id);
     }
 
     /// What to read next; `None` if nobody watches any more.
@@ -409,10 +410,6 @@ impl Feed {
             }
         }
     }
-}
-
-fn count_events(events: usize) {
-    metrics::counter!("polyraft_watch_events_total").increment(events as u64);
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ mod delivery;
 pub(crate) mod feed;
 pub(crate) mod feeds;
 pub(crate) mod interest;
+pub(crate) mod large_revision;
 pub(crate) mod notice;
 pub(crate) mod outbox;
 mod past;

@@ -2,6 +2,7 @@
 
 use tonic::Status;
 
+use super::large_revision::LargeRevision;
 use crate::messages::etcdserverpb::WatchResponse;
 use crate::messages::mvccpb::Event;
 
@@ -10,6 +11,8 @@ use crate::messages::mvccpb::Event;
 pub(crate) enum Notice {
     /// What happened to the keys of a watcher, up to a revision.
     Events { watch: i64, events: Vec<Event>, revision: i64, may_be_cut: bool },
+    /// The same for one revision, whose events are still to be read.
+    Large { watch: i64, events: Box<LargeRevision> },
     /// What a watcher wants next is compacted; the oldest revision that is not.
     Compacted { watch: i64, oldest: i64 },
     /// A watcher cannot go on behind a revision.

@@ -1,8 +1,9 @@
-//! Past: reads the events of whole transactions, however many slices they take.
+//! Past: reads slices of events for the watchers that are behind.
 
 use std::collections::HashMap;
 use std::mem::take;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
 use polyraft::{GroupHandle, ReadError};
@@ -12,13 +13,16 @@ use tokio::sync::Semaphore;
 use tonic::Status;
 
 use crate::keyspace::handle::mismatched;
-use crate::keyspace::runs::Runs;
-use crate::limits::room::{Room, Stop};
+use crate::limits::event_memory::{Charge, EventMemory, bytes_of};
+use crate::limits::room::Memory;
 use crate::limits::statuses;
 use crate::messages::keyspace::answer::Kind as AnswerKind;
 use crate::messages::keyspace::query::Kind as QueryKind;
 use crate::messages::keyspace::{Answer, Events, History, Query, Slice};
+use crate::messages::mvccpb::Event;
 
+/// Before a read that failed is repeated.
+pub(super) const PAUSE: Duration = Duration::from_millis(100);
 /// Slices that the watchers of a keyspace read at once to catch up.
 const READS_MAX: usize = 2;
 /// Largest answer whose events are parts of it. One event keeps all of it in memory until it is sent.
@@ -67,65 +71,80 @@ pub(super) fn asked(request: Events, slice: Slice) -> Vec<u8> {
         .encode_to_vec()
 }
 
+pub(super) fn count_events(events: usize) {
+    metrics::counter!("polyraft_watch_events_total").increment(events as u64);
+}
+
 /// The history of one keyspace, for watchers that are behind.
 pub(super) struct Past {
     group: GroupHandle,
     reads: Semaphore,
+    memory: Arc<Memory>,
+    event_memory: EventMemory,
     /// For a key and a range's end, two revisions between which nothing happened there. Watchers of the same range that
     /// resume together then read its history once.
     quiet: Mutex<HashMap<(Bytes, Bytes), (i64, i64)>>,
 }
 
 impl Past {
-    pub fn new(group: GroupHandle) -> Self {
-        Self { group, reads: Semaphore::new(READS_MAX), quiet: Mutex::default() }
+    pub fn new(group: GroupHandle, memory: Arc<Memory>, event_memory: EventMemory) -> Arc<Self> {
+        let reads = Semaphore::new(READS_MAX);
+        Arc::new(Self { group, reads, memory, event_memory, quiet: Mutex::default() })
     }
 
-    /// The next transactions. `None` if the replica cannot answer now. Only one that takes several slices needs `room`.
-    /// With `may_skip`, revisions are left out that others have found quiet, and may be compacted.
+    /// The next transactions, or the first slice of a large one, for a client that has read `taken_bytes` so far. `None` if the
+    /// replica cannot answer now. With `may_skip`, revisions are left out that others have found quiet, and may be compacted.
     pub async fn read(
         &self,
         request: &Events,
         may_skip: bool,
-        room: &mut Room,
-    ) -> Result<Option<History>, Stop> {
+        taken_bytes: usize,
+    ) -> Result<Option<Found>, Status> {
         if may_skip {
             yield_to_others().await;
         }
-        let turn = self.reads.acquire().await;
+        let _turn = self.reads.acquire().await;
         let after = if may_skip { self.quiet_until(request) } else { request.after };
         let request = Events { after, ..request.clone() };
-        let Some(mut found) = self.slice(&request, Slice::default()).await? else {
-            return Ok(None);
-        };
-        if found.rest.is_none()
-            && found.history.events.is_empty()
-            && found.history.compacted <= after
+        let found = self.slice(&request, Slice::default(), taken_bytes).await?;
+        if let Some(Found { history, rest: None, .. }) = &found
+            && history.events.is_empty()
+            && history.compacted <= after
         {
-            self.note_quiet(&request, found.history.upto);
+            self.note_quiet(&request, history.upto);
         }
-        drop(turn);
-        let request = Events { by_keys: found.history.by_keys, ..request };
-        let mut events = Runs::new(take(&mut found.history.events));
-        while let Some(rest) = found.rest.take() {
-            yield_to_others().await;
-            room.grow_to(found.bytes)?;
-            let _turn = self.reads.acquire().await;
-            match self.slice(&request, rest).await? {
-                // Another replica may answer, which is behind.
-                Some(mut next) if next.history.revision > after => {
-                    events.push(take(&mut next.history.events));
-                    found.extend(next);
-                }
-                _ => return Ok(None),
-            }
-        }
-        room.shrink_to(found.bytes);
-        Ok(Some(History { events: events.joined().await, ..found.history }))
+        Ok(found)
     }
 
-    async fn slice(&self, request: &Events, slice: Slice) -> Result<Option<Found>, Status> {
-        match self.group.read_stale(asked(request.clone(), slice)).await {
+    /// The same for a given slice.
+    pub async fn read_on(
+        &self,
+        request: &Events,
+        slice: Slice,
+        taken_bytes: usize,
+    ) -> Result<Option<Found>, Status> {
+        let _turn = self.reads.acquire().await;
+        self.slice(request, slice, taken_bytes).await
+    }
+
+    /// Counts events that wait for a client.
+    pub fn charge(&self, events: &[Event]) -> Charge {
+        self.event_memory.charge(events.iter().map(bytes_of).sum())
+    }
+
+    /// Refuses a revision that is larger than any answer may be.
+    pub fn check_size(&self, bytes: u64) -> Result<(), Status> {
+        self.memory.check(bytes)
+    }
+
+    async fn slice(
+        &self,
+        request: &Events,
+        slice: Slice,
+        taken_bytes: usize,
+    ) -> Result<Option<Found>, Status> {
+        let bytes_max = self.event_memory.slice_bytes_max(taken_bytes) as u64;
+        match self.group.read_stale(asked(Events { bytes_max, ..request.clone() }, slice)).await {
             Ok(answer) => Found::decode(answer).map(Some).ok_or_else(mismatched),
             Err(error @ ReadError::Query { .. }) => Err(statuses::of_read(&error)),
             Err(_) => Ok(None),
@@ -155,7 +174,7 @@ impl Past {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::messages::mvccpb::{Event, KeyValue};
+    use crate::messages::mvccpb::KeyValue;
 
     /// Goal: an event that waits for a slow client does not hold megabytes of others.
     #[test]

@@ -13,8 +13,8 @@ use crate::messages::etcdserverpb::request_op::Request as Op;
 use crate::messages::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, ResponseHeader, TxnRequest,
 };
-use crate::messages::mvccpb::KeyValue;
 use crate::messages::mvccpb::event::EventType;
+use crate::messages::mvccpb::{Event, KeyValue};
 use crate::messages::v3electionpb::election_server::Election;
 use crate::messages::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
@@ -156,14 +156,27 @@ impl Observer {
             let ((to, mut notices), here) =
                 (outbox(QUEUE_MAX), self.keyspace.position(true).await?);
             let _watching = feed.watch(0, interest.clone(), (self.known + 1, here.revision), to);
-            // After any other notice a compaction has overtaken the client, which goes on with the present leader.
-            while let Some(Notice::Events { events, .. }) = notices.recv().await {
-                for event in events {
-                    let kind = event.r#type();
-                    self.follow(kind, event.kv.unwrap_or_default()).await?;
+            loop {
+                match notices.recv().await {
+                    Some(Notice::Events { events, .. }) => self.follow_all(events).await?,
+                    Some(Notice::Large { mut events, .. }) => {
+                        while !events.is_done() {
+                            self.follow_all(events.next_events().await?).await?;
+                        }
+                    }
+                    // A compaction has overtaken the client, which goes on with the present leader.
+                    _ => break,
                 }
             }
         }
+    }
+
+    async fn follow_all(&mut self, events: Vec<Event>) -> Result<(), Status> {
+        for event in events {
+            let kind = event.r#type();
+            self.follow(kind, event.kv.unwrap_or_default()).await?;
+        }
+        Ok(())
     }
 
     async fn follow(&mut self, kind: EventType, kv: KeyValue) -> Result<(), Status> {

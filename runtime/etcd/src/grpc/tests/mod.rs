@@ -5,6 +5,7 @@ pub(crate) mod api;
 mod deletions;
 mod members;
 mod sizes;
+mod stalled;
 mod streams;
 mod tls;
 mod wire;

@@ -7,16 +7,19 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use futures_core::Stream;
 use prost::Message as _;
+use tokio::task::JoinHandle;
 use tonic::{Response, Status};
 
 use crate::keyspace::handle::KeyspaceHandle;
+use crate::limits::statuses;
 use crate::messages::etcdserverpb::{ResponseHeader, WatchResponse};
 use crate::messages::mvccpb::Event;
+use crate::watch::large_revision::LargeRevision;
 use crate::watch::notice::Notice;
 use crate::watch::outbox::Notices;
 use crate::wire::framing::prefix_for;
 use crate::wire::long_polls::NextPoll;
-use crate::wire::parts::{InParts, PART_BYTES};
+use crate::wire::parts::{InParts, PART_BYTES, Parts};
 
 /// Bytes of events in one response, unless one revision has more. gRPC's clients take 4 MiB by default.
 const EVENT_BYTES_MAX: usize = 1536 << 10;
@@ -29,22 +32,91 @@ pub(crate) struct Responses {
     keyspace: KeyspaceHandle,
     /// A notice that waits for a long poll.
     large: Option<Notice>,
+    sliced: Option<Sliced>,
     next: NextPoll,
     is_over: bool,
+}
+
+/// A large revision that is being sent.
+enum Sliced {
+    /// The client takes the last slice.
+    Sending(Progress),
+    /// A task reads the next one: this stream is polled only while its client reads.
+    Reading(JoinHandle<Result<(Progress, Vec<Event>), Status>>),
+}
+
+struct Progress {
+    events: Box<LargeRevision>,
+    /// The response without its events.
+    head: WatchResponse,
+    has_begun: bool,
+}
+
+impl Progress {
+    /// What is sent for a slice: a fragment, or the next part of one response.
+    fn encode(&mut self, events: Vec<Event>) -> Parts {
+        if self.events.may_be_cut() && self.events.bytes() > EVENT_BYTES_MAX {
+            let fragment = !self.events.is_done();
+            return Box::new(framed(WatchResponse { events, fragment, ..self.head.clone() }));
+        }
+        let mut start = Vec::new();
+        if !std::mem::replace(&mut self.has_begun, true) {
+            start.extend(prefix_for(self.head.encoded_len() + self.events.bytes()));
+            self.head.encode_raw(&mut start);
+        }
+        let events = WatchResponse { events, ..WatchResponse::default() }.into_parts();
+        Box::new([Bytes::from(start)].into_iter().chain(events).filter(|part| !part.is_empty()))
+    }
 }
 
 impl Responses {
     pub fn respond_with(notices: Notices, keyspace: KeyspaceHandle) -> Response<Self> {
         let (large, next) = <(_, NextPoll)>::default();
         let room = keyspace.line_room();
-        let mut response =
-            Response::new(Self { notices, keyspace, large, next: next.clone(), is_over: false });
+        let mut response = Response::new(Self {
+            notices,
+            keyspace,
+            large,
+            sliced: None,
+            next: next.clone(),
+            is_over: false,
+        });
         response.extensions_mut().insert(next);
         response.extensions_mut().insert(room);
         response
     }
 
-    fn respond(&mut self, notice: Notice) -> Poll<Result<WatchResponse, Status>> {
+    /// Takes the next step with a large revision. It is ready only with an error, which may cut a response short.
+    fn send_slice(
+        &mut self,
+        sliced: Sliced,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<WatchResponse, Status>> {
+        let mut reading = match sliced {
+            Sliced::Reading(reading) => reading,
+            Sliced::Sending(mut progress) => tokio::spawn(async move {
+                progress.events.next_events().await.map(|events| (progress, events))
+            }),
+        };
+        let Poll::Ready(read) = Pin::new(&mut reading).poll(context) else {
+            self.sliced = Some(Sliced::Reading(reading));
+            return Poll::Pending;
+        };
+        match read.unwrap_or_else(|_| Err(statuses::stopped())) {
+            Ok((mut progress, events)) => {
+                let parts = progress.encode(events);
+                self.sliced = Some(Sliced::Sending(progress));
+                self.next.send(parts)
+            }
+            Err(status) => self.respond(Notice::End(status), context),
+        }
+    }
+
+    fn respond(
+        &mut self,
+        notice: Notice,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<WatchResponse, Status>> {
         Poll::Ready(match notice {
             Notice::Events { watch, events, revision, may_be_cut } => {
                 let header = self.keyspace.header_at(revision);
@@ -60,6 +132,12 @@ impl Responses {
                     return self.next.send(Box::new(framed.into_iter().flatten()));
                 }
                 Ok(whole)
+            }
+            Notice::Large { watch, events } => {
+                let header = self.keyspace.header_at(events.revision());
+                let head = WatchResponse { header, watch_id: watch, ..WatchResponse::default() };
+                let progress = Progress { events, head, has_begun: false };
+                return self.send_slice(Sliced::Sending(progress), context);
             }
             Notice::Compacted { watch, oldest } => Ok(WatchResponse {
                 header: self.keyspace.header_at(oldest),
@@ -132,8 +210,13 @@ impl Stream for Responses {
         if self.is_over {
             return Poll::Ready(None);
         }
+        match self.sliced.take() {
+            Some(Sliced::Sending(progress)) if progress.events.is_done() => {}
+            Some(sliced) => return self.send_slice(sliced, context).map(Some),
+            None => {}
+        }
         if let Some(notice) = self.large.take() {
-            return self.respond(notice).map(Some);
+            return self.respond(notice, context).map(Some);
         }
         let notice = ready!(self.notices.poll_recv(context));
         if matches!(&notice, Some(Notice::Events { events, .. }) if events.len() > INLINE_EVENTS_MAX)
@@ -141,7 +224,7 @@ impl Stream for Responses {
             self.large = notice;
             return self.next.ask_for_long(context);
         }
-        notice.map_or(Poll::Ready(None), |notice| self.respond(notice).map(Some))
+        notice.map_or(Poll::Ready(None), |notice| self.respond(notice, context).map(Some))
     }
 }
 
