@@ -12,6 +12,7 @@
 
 pub mod client_tls;
 pub mod http2_authority;
+mod write_watch;
 
 use std::convert::Infallible;
 use std::future::{Future, poll_fn};
@@ -38,6 +39,7 @@ use tonic::codegen::Service;
 
 use crate::listener::client_tls::{CertifiedUser, ClientTls};
 use crate::listener::http2_authority::AuthorityFilter;
+use crate::listener::write_watch::{WriteStall, WriteWatch};
 
 /// The name by which log filters know this module.
 const LOG_TARGET: &str = "polyraft_server::listener";
@@ -88,9 +90,15 @@ pub trait Shortcut: Send + Sync {
 pub struct Place {
     _permits: Arc<(Option<OwnedSemaphorePermit>, Option<SemaphorePermit<'static>>)>,
     close: Arc<Notify>,
+    stall: WriteStall,
 }
 
 impl Place {
+    /// For how long an HTTP connection's socket has taken nothing that waits for it.
+    pub fn stalled_for(&self) -> Duration {
+        self.stall.duration()
+    }
+
     /// Closes an HTTP connection, and drops what it has not sent. The owner of an upgraded one must heed [`Self::closed`].
     pub fn close(&self) {
         self.close.notify_one();
@@ -269,7 +277,11 @@ impl Listener {
             }
             // An answer in two writes would wait 40 ms for the client's delayed acknowledgement of the first.
             let _ = stream.set_nodelay(true);
-            let place = Place { _permits: Arc::new((own, common)), close: Arc::default() };
+            let place = Place {
+                _permits: Arc::new((own, common)),
+                close: Arc::default(),
+                stall: WriteStall::default(),
+            };
             let client = Client { peer, user: None, place };
             connections.spawn(serve(stream, client, self.tls.clone(), stop.clone()));
         }
@@ -401,7 +413,7 @@ async fn serve_stream(
 ) {
     let (peer, place) = (client.peer, client.place.clone());
     let service = service_fn(move |request| routes.answer(request, &client));
-    let http = http();
+    let (http, stream) = (http(), WriteWatch::new(stream, place.stall.clone()));
     let mut connection = pin!(
         http.serve_connection_with_upgrades(TokioIo::new(AuthorityFilter::new(stream)), service)
     );

@@ -5,16 +5,24 @@
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::ws::{Message, WebSocket};
-use axum::extract::{FromRequestParts, Path, Request, State, WebSocketUpgrade};
+use axum::extract::{Path, Request, State};
 use axum::http::header::{ALLOW, AUTHORIZATION, SEC_WEBSOCKET_PROTOCOL, UPGRADE};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use futures_util::{SinkExt, StreamExt};
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
 use polyraft_service::listener::Place;
 use prost_reflect::MethodDescriptor;
 use tokio::sync::mpsc;
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::handshake::server::create_response_with_body;
+use tokio_tungstenite::tungstenite::protocol::frame::Frame;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
+use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
+use tokio_tungstenite::tungstenite::{Error, Message};
 use tonic::Status;
 
 use super::bodies::REQUEST_BYTES_MAX;
@@ -28,31 +36,49 @@ const PING_INTERVAL: Duration = Duration::from_secs(30);
 const CLOSE_MAX: Duration = Duration::from_secs(5);
 /// Size of the read buffer, which every open socket keeps.
 const READ_BYTES: usize = 8 << 10;
+/// A longer message is sent in several frames: a socket keeps a send buffer as large as its largest one.
+const FRAME_BYTES_MAX: usize = 64 << 10;
+
+type WebSocket = WebSocketStream<TokioIo<Upgraded>>;
 
 /// Answers a `GET`.
 pub(super) async fn upgrade(
     State(gateway): State<Gateway>,
     Path(call): Path<String>,
-    request: Request,
+    mut request: Request,
 ) -> Response {
-    let (mut parts, _) = request.into_parts();
-    if !parts.headers.contains_key(UPGRADE) {
+    if !request.headers().contains_key(UPGRADE) {
         let rule = "polyraft: a call is a POST, or a WebSocket\n";
         return (StatusCode::METHOD_NOT_ALLOWED, [(ALLOW, "POST")], rule).into_response();
     }
-    let (method, upgrade) =
-        match (method_at(&call), WebSocketUpgrade::from_request_parts(&mut parts, &()).await) {
+    let (method, mut response) =
+        match (method_at(&call), create_response_with_body(&request, Body::empty)) {
             (Err(status), _) => return refusal(&status),
-            (_, Err(rejection)) => return rejection.into_response(),
-            (Ok(method), Ok(upgrade)) => (method, upgrade),
+            (_, Err(error)) => {
+                return (StatusCode::BAD_REQUEST, format!("polyraft: {error}\n")).into_response();
+            }
+            (Ok(method), Ok(response)) => (method, response),
         };
+    let upgraded = hyper::upgrade::on(&mut request);
+    let (mut parts, _) = request.into_parts();
+    let protocols =
+        parts.headers.get_all(SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|it| it.to_str().ok());
+    if protocols.flat_map(|list| list.split(',')).any(|name| name.trim() == "Bearer") {
+        response.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static("Bearer"));
+    }
     if let Some(token) = token_in(&parts) {
         parts.headers.entry(AUTHORIZATION).or_insert(token);
     }
     // The connection leaves its listener, and must go on counting there.
     let place = parts.extensions.get::<Place>().cloned();
-    let upgrade = upgrade.protocols(["Bearer"]).read_buffer_size(READ_BYTES);
-    upgrade.max_message_size(REQUEST_BYTES_MAX).on_upgrade(async move |socket| {
+    let config = WebSocketConfig::default()
+        .read_buffer_size(READ_BYTES)
+        .max_message_size(Some(REQUEST_BYTES_MAX));
+    tokio::spawn(async move {
+        // An error means that the client has gone.
+        let Ok(upgraded) = upgraded.await else { return };
+        let socket =
+            WebSocket::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(config)).await;
         let (requests, asked) = mpsc::channel(1);
         let answers = produced(1, |out| answer(gateway, method, parts, asked, out));
         let closed = async {
@@ -65,7 +91,8 @@ pub(super) async fn upgrade(
             () = serve(socket, requests, answers) => {}
             () = closed => {}
         }
-    })
+    });
+    response
 }
 
 fn token_in(parts: &Parts) -> Option<HeaderValue> {
@@ -110,10 +137,8 @@ async fn serve(
     let (mut pings, mut waiting) = (tokio::time::interval(PING_INTERVAL), None);
     pings.reset();
     let failure = loop {
-        // Keeps the line's room until the socket has sent its copy.
-        let mut line = None;
-        let message = tokio::select! {
-            message = socket.recv(), if waiting.is_none() => {
+        let line = tokio::select! {
+            message = socket.next(), if waiting.is_none() => {
                 match message {
                     Some(Ok(Message::Close(_))) | None => break None,
                     Some(Ok(Message::Ping(_) | Message::Pong(_))) => {}
@@ -130,13 +155,16 @@ async fn serve(
                 continue;
             }
             answer = answers.0.recv() => match answer {
-                Some(Ok(text)) => text_of(&line.insert(text)[..]),
+                Some(Ok(text)) => Some(text),
                 Some(Err(status)) => break Some(status),
                 None => break None,
             },
-            _ = pings.tick() => Message::Ping(Bytes::new()),
+            _ = pings.tick() => None,
         };
-        if !tokio::time::timeout(PAUSE_MAX, socket.send(message)).await.is_ok_and(|it| it.is_ok()) {
+        if !tokio::time::timeout(PAUSE_MAX, send(&mut socket, line))
+            .await
+            .is_ok_and(|it| it.is_ok())
+        {
             return;
         }
     };
@@ -144,16 +172,27 @@ async fn serve(
     let _ = tokio::time::timeout(CLOSE_MAX, close(socket, failure)).await;
 }
 
-async fn close(mut socket: WebSocket, failure: Option<Status>) -> Result<(), axum::Error> {
+async fn close(mut socket: WebSocket, failure: Option<Status>) -> Result<(), Error> {
     if let Some(status) = failure {
-        socket.send(text_of(&failure_line(&status))).await?;
+        send(&mut socket, Some(failure_line(&status))).await?;
     }
     socket.send(Message::Close(None)).await?;
     // Unread bytes would make the system reset the connection, and drop what was sent last.
-    while socket.recv().await.transpose()?.is_some() {}
+    while socket.next().await.transpose()?.is_some() {}
     Ok(())
 }
 
-fn text_of(line: &[u8]) -> Message {
-    Message::text(String::from_utf8_lossy(line.trim_ascii_end()).into_owned())
+/// Sends a line as one message of text, or else a ping.
+async fn send(socket: &mut WebSocket, line: Option<Bytes>) -> Result<(), Error> {
+    let Some(line) = line else { return socket.send(Message::Ping(Bytes::new())).await };
+    let mut rest = line.slice_ref(line.trim_ascii_end());
+    let mut kind = Data::Text;
+    while !rest.is_empty() {
+        let data = rest.split_to(rest.len().min(FRAME_BYTES_MAX));
+        socket
+            .send(Message::Frame(Frame::message(data, OpCode::Data(kind), rest.is_empty())))
+            .await?;
+        kind = Data::Continue;
+    }
+    Ok(())
 }

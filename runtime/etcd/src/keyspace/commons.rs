@@ -45,7 +45,7 @@ pub(crate) struct Commons {
     /// The same for keyspaces on other nodes.
     pub remote_additions: Shares,
     /// Large messages of JSON streams, in KiB.
-    pub json_lines: Arc<Shares>,
+    pub json_lines: line_room::LineShares,
     /// Hashes and checks of passwords, which take a thread for some 50 ms.
     pub passwords: Shares,
     /// Slices of reads, but for the first one of each.

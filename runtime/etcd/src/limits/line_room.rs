@@ -10,6 +10,7 @@ use bytes::Bytes;
 use polyraft::GroupId;
 use polyraft_service::listener::Place;
 use tokio::sync::{Mutex, oneshot};
+use tokio::time::Instant;
 use tonic::Status;
 
 use super::Limit;
@@ -22,19 +23,33 @@ const KEYSPACE_KIB: usize = 32 << 10;
 pub(crate) const NODE_BYTES_MAX: usize = 256 << 20;
 /// Longest that a message waits for them.
 const WAIT_MAX: Duration = Duration::from_secs(120);
-/// A client has [`UNREAD_MAX`] for a line that others wait behind, and a second for this many bytes.
-const BYTES_PER_SECOND_MIN: usize = 2 << 20;
+/// Messages up to this size have a quarter as much memory again, so that they never wait behind larger ones.
+const MEDIUM_BYTES_MAX: usize = 2 << 20;
+/// While others wait, a client may take nothing of its line for this long.
+const STALL_MAX: Duration = Duration::from_secs(1);
+/// For all of the line it then has [`UNREAD_MAX`], and a second for this many bytes.
+const BYTES_PER_SECOND_MIN: usize = 1 << 20;
 
-/// Those of a node with `node_bytes` for them. One keyspace never takes all.
-pub(crate) fn shares(node_bytes: usize) -> Arc<Shares> {
-    let kib = (KEYSPACE_KIB, (node_bytes >> 10).max(KEYSPACE_KIB * 3 / 2));
-    Arc::new(Shares::new(Limit::Memory, "large JSON messages", kib, usize::MAX))
+/// The memory of a node's medium and large messages.
+pub(crate) type LineShares = Arc<[Shares; 2]>;
+
+/// Those of a node with `node_bytes` for the large ones. One keyspace never takes all.
+pub(crate) fn shares(node_bytes: usize) -> LineShares {
+    let node_kib = (node_bytes >> 10).max(KEYSPACE_KIB * 3 / 2);
+    Arc::new([4, 1].map(|part| {
+        Shares::new(
+            Limit::Memory,
+            "large JSON messages",
+            (KEYSPACE_KIB / part, node_kib / part),
+            usize::MAX,
+        )
+    }))
 }
 
 /// One stream's access to its keyspace's part.
 #[derive(Clone)]
 pub(crate) struct LineRoom {
-    shares: Arc<Shares>,
+    shares: LineShares,
     keyspace: GroupId,
     /// Held with a line, so that a stream never counts as waiting for its own memory.
     one_line: Arc<Mutex<()>>,
@@ -62,9 +77,12 @@ pub(crate) fn charged(
     let (is_unsent, mut sent) = oneshot::channel();
     let bytes = line.len();
     tokio::spawn(async move {
-        let mut wait = UNREAD_MAX + Duration::from_secs((bytes / BYTES_PER_SECOND_MIN) as u64);
-        while tokio::time::timeout(wait, &mut sent).await.is_err() {
-            if let Some(connection) = connection.as_ref().filter(|_| is_wanted()) {
+        let until = Instant::now()
+            + UNREAD_MAX
+            + Duration::from_secs((bytes / BYTES_PER_SECOND_MIN) as u64);
+        let is_slow = |it: &Place| it.stalled_for() >= STALL_MAX || Instant::now() >= until;
+        while tokio::time::timeout(STALL_MAX / 5, &mut sent).await.is_err() {
+            if let Some(connection) = connection.as_ref().filter(|it| is_slow(it) && is_wanted()) {
                 Limit::Memory.count_refusal();
                 tracing::warn!(
                     bytes,
@@ -72,14 +90,13 @@ pub(crate) fn charged(
                 );
                 connection.close();
             }
-            wait = UNREAD_MAX / 10;
         }
     });
     Bytes::from_owner(Charged { line, _is_unsent: is_unsent })
 }
 
 impl LineRoom {
-    pub(crate) fn new(shares: Arc<Shares>, keyspace: GroupId) -> Self {
+    pub(crate) fn new(shares: LineShares, keyspace: GroupId) -> Self {
         Self { shares, keyspace, one_line: Arc::default() }
     }
 
@@ -95,7 +112,8 @@ impl LineRoom {
         }
         let one_line = self.one_line.clone().lock_owned().await;
         let kib = bytes.div_ceil(1 << 10).min(KEYSPACE_KIB) as u32;
-        let turn = self.shares.turn_within(self.keyspace, (kib, WAIT_MAX), || {
+        let shares = &self.shares[usize::from(bytes > MEDIUM_BYTES_MAX)];
+        let turn = shares.turn_within(self.keyspace, (kib, WAIT_MAX), || {
             format!(
                 "polyraft: other JSON streams have not read their large messages for {WAIT_MAX:?}"
             )
@@ -118,11 +136,11 @@ mod tests {
         let [stalled, a, b] = [1, 1, 2].map(|id| LineRoom::new(shares.clone(), GroupId::new(id)));
         let line = || async { Ok(Bytes::from("line")) };
         let unsent = stalled.charge(usize::MAX, None, line()).await.unwrap();
-        a.charge(SMALL_BYTES as usize, None, line()).await.unwrap();
-        b.charge(1 << 20, None, line()).await.unwrap();
+        a.charge(MEDIUM_BYTES_MAX, None, line()).await.unwrap();
+        b.charge(4 << 20, None, line()).await.unwrap();
         let never_built = async { panic!("it has no room") };
-        assert!(a.charge(1 << 20, None, never_built).await.unwrap_err().message().contains("JSON"));
+        assert!(a.charge(4 << 20, None, never_built).await.unwrap_err().message().contains("JSON"));
         drop(unsent);
-        assert_eq!(a.charge(1 << 20, None, line()).await.unwrap(), "line");
+        assert_eq!(a.charge(4 << 20, None, line()).await.unwrap(), "line");
     }
 }

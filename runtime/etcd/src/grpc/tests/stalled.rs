@@ -1,8 +1,10 @@
 //! Watchers that stop reading in the middle of a large revision.
 
+use futures_util::{SinkExt, StreamExt};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tonic::{Code, Streaming};
 
 use super::api::{Lone, settings_with};
@@ -112,5 +114,23 @@ async fn a_json_watcher_that_stands_in_the_way_loses_its_connection() {
         let _reset = timeout(DEADLINE, client.read_until(b'\n', &mut line)).await.unwrap();
         assert_eq!(line.ends_with(b"}\n"), is_whole);
     }
+    node.instance.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_websocket_gets_a_large_answer_in_small_frames() {
+    let node = Lone::start(1).await;
+    filled(&node, 10, 100_000).await;
+    let stream = TcpStream::connect(node.instance.client_address()).await.unwrap();
+    let config = WebSocketConfig::default().max_frame_size(Some(64 << 10));
+    let connected =
+        tokio_tungstenite::client_async_with_config("ws://a/v3/kv/range", stream, Some(config));
+    let (mut socket, _) = connected.await.unwrap();
+    socket.send(r#"{"key":"aw==","range_end":"bA=="}"#.into()).await.unwrap();
+    let text =
+        timeout(DEADLINE, socket.next()).await.unwrap().unwrap().unwrap().into_text().unwrap();
+    let answer: serde_json::Value = serde_json::from_str(&text).unwrap();
+    assert_eq!(answer["kvs"].as_array().unwrap().len(), 10);
+    drop(socket);
     node.instance.stop().await;
 }
