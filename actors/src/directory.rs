@@ -38,6 +38,7 @@ use polyraft_core::ids::{GroupId, Incarnation, LogIndex, NodeId, Term};
 use polyraft_core::ports::StorageError;
 use polyraft_core::prefetch;
 use polyraft_core::status::{GroupEvent, GroupStatus, Health, Role};
+use polyraft_core::time::Moment;
 use polyraft_core::wire::message::Envelope;
 use tokio::sync::{Notify, broadcast, watch};
 
@@ -147,6 +148,8 @@ pub struct GroupCell {
     pub(crate) storage: StorageFacts,
     /// The damage that a backup has met, until the next one has been sent to another replica.
     pub(crate) backup_damage: std::sync::Mutex<Option<String>>,
+    /// Until when a backup holds its proposals, in microseconds since [`Moment::START`].
+    held_until_us: AtomicU64,
     bad_blocks: std::sync::Mutex<BadBlocks>,
     bad_entries: std::sync::Mutex<BadEntries>,
     /// The verdict of a running check of its state, while its log is damaged.
@@ -208,6 +211,7 @@ impl GroupCell {
             is_claimed: AtomicBool::new(false),
             storage: StorageFacts::default(),
             backup_damage: Default::default(),
+            held_until_us: AtomicU64::new(0),
             bad_blocks: Default::default(),
             bad_entries: Default::default(),
             state_check: Default::default(),
@@ -229,6 +233,15 @@ impl GroupCell {
             led: AtomicU64::new(0),
             session: NodeSession::default(),
         }
+    }
+
+    /// Keeps proposals out of the log until then, or ends that.
+    pub(crate) fn hold_proposals(&self, until: Moment) {
+        self.held_until_us.store(until.since(Moment::START).as_micros() as u64, Ordering::Relaxed);
+    }
+
+    pub(crate) fn are_proposals_held(&self, now: Moment) -> bool {
+        now < Moment::START.after(Duration::from_micros(self.held_until_us.load(Ordering::Relaxed)))
     }
 
     /// From now on the group exists on disk: the supervisor keeps it running.

@@ -340,6 +340,7 @@ impl Supervisor {
             let (store, clock) = (parts.state.clone(), parts.clock.clone());
             StateFlusher::new(store, parts.settings.state_flusher, clock, failed, guard)
                 .sharing(&parts.slots.disk)
+                .within(parts.settings.memory_bytes)
                 .refusing_to(refused)
         })
     }

@@ -83,6 +83,8 @@ PROSE = {
     "Lost quorums, and replicas that differ",
     "Recover from a lost quorum",
     "If a dead node starts with its old data",
+    "Lost partitions",
+    "Kafka's clients after a recovery",
     "Recover single groups",
     "Choose the right replica",
     "Security",

@@ -90,7 +90,11 @@ def restore_cluster(operator: Operator, node: int) -> None:
     start_cluster(operator, 2, is_written=False)
     operator.run("Bootstrap a cluster", 2)
     operator.shell("on $node tar -C / -x < backups.tar", node=node)
-    operator.run("Restore a cluster", node=node)
+    operator.run("Restore a cluster", 1, node=node)
+    assert operator.ask(node, "polyraft cluster check") is None, "three voters were asked for"
+    for name in ("orders", "orders-restored"):
+        operator.run("Place keyspaces", 2, node=node, name=name, nodes="1,2")
+    operator.run("Restore a cluster", 2, node=node)
     operator.writer.acknowledged = before
 
 

@@ -57,10 +57,11 @@ def shrink(operator: Operator, node: int) -> None:
 
 
 def regain_three(operator: Operator, node: int) -> None:
-    """Grows from two nodes, and gives the keyspace on named nodes its third replica back."""
+    """Grows from two nodes, and the keyspace on named nodes gets its third replica back by itself."""
     grow(operator, node)
     operator.verify_health()
-    operator.run("Place keyspaces", 2, node=node, name="orders", nodes=",".join(map(str, operator.host)))
+    placed = [it["nodes"] for it in operator.get(node, "/cluster")["keyspaces"] if it["name"] == "orders"]
+    assert placed == [sorted(operator.host)], placed
 
 
 def shrink_to_two(operator: Operator, node: int) -> None:

@@ -216,8 +216,10 @@ def go_on(client: Client, workload: Workload, ends: list[int], offsets: list[int
     workload.start_consumer()
     workload.wait_progress(timeout_s=180)
     workload.finish()
-    log = workload.read_all(sum(client.offsets(TOPIC, PARTITIONS)))
-    require_none(judge_log(workload.history, log))
+    log = workload.read_all(len(workload.history.acknowledged))
+    require_none(judge_log(workload.history, log, ends))
+    read_ends = {record.partition: record.offset + 1 for record in log}
+    require(read_ends == dict(enumerate(client.offsets(TOPIC, PARTITIONS))), "the log has unacknowledged records")
     read = [record for assignment in workload.history.assignments for record in assignment.records]
     for records in by_partition(read):
         at = records[0].partition

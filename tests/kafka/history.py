@@ -50,7 +50,8 @@ def judge(history: History, log: list[Record]) -> list[str]:
     return [*judge_log(history, log), *judge_group(history, log)]
 
 
-def judge_log(history: History, log: list[Record]) -> Iterator[str]:
+def judge_log(history: History, log: list[Record], restored_ends: list[int] | None = None) -> Iterator[str]:
+    """Offsets jump at the ends that a restore has left, and nowhere else."""
     yield from (f"failed: {error}" for error in history.send_errors)
     stored, acknowledged = set(log), set(history.acknowledged)
     yield from (f"lost: {record} was acknowledged" for record in history.acknowledged if record not in stored)
@@ -61,7 +62,8 @@ def judge_log(history: History, log: list[Record]) -> Iterator[str]:
         if records[0].offset != 0:
             yield f"gap: the log begins with {records[0]}"
         for earlier, later in zip(records, records[1:]):
-            if later.offset != earlier.offset + 1:
+            must_jump = restored_ends is not None and earlier.offset + 1 == restored_ends[earlier.partition]
+            if later.offset <= earlier.offset or (later.offset > earlier.offset + 1) != must_jump:
                 yield f"gap: {later} follows {earlier} in the log"
             if later.value < earlier.value:
                 yield f"reordered: {later} follows {earlier} in the log"

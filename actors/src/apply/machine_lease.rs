@@ -102,6 +102,10 @@ impl StateMachine for Leased {
         self.machine.after_restore(state, at)
     }
 
+    fn is_disposable_row(&self, key: &[u8]) -> bool {
+        self.machine.is_disposable_row(key)
+    }
+
     fn compares_row(&self, key: &[u8]) -> bool {
         self.machine.compares_row(key)
     }

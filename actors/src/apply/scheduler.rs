@@ -121,9 +121,17 @@ struct Work<C> {
     durable: LogIndex,
     has_own_storage: bool,
     flush: FlushProgress,
-    /// Each with whether the machine's own storage persists first.
-    jobs: Vec<(executor::Job, bool)>,
+    jobs: Vec<(executor::Job, JobTime)>,
     reported: Option<Applied>,
+}
+
+/// When in the next slice a job runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum JobTime {
+    Before,
+    After,
+    /// The machine's own storage persists first.
+    AfterPersist,
 }
 
 /// Where the executor is.
@@ -203,18 +211,23 @@ impl<C: ApplyStatus> ApplyScheduler<C> {
 
     /// Has the next slice persist, and then run `job`. The job is dropped if applying ends first.
     pub(crate) fn after_persist(self: &Arc<Self>, job: executor::Job) {
-        self.add_job(job, true);
+        self.add_job(job, JobTime::AfterPersist);
     }
 
     /// The same, without persisting.
     pub(crate) fn between_slices(self: &Arc<Self>, job: executor::Job) {
-        self.add_job(job, false);
+        self.add_job(job, JobTime::After);
     }
 
-    fn add_job(self: &Arc<Self>, job: executor::Job, persists: bool) {
+    /// The same, but before any entry that has not been handed to a worker yet. The machine must be open.
+    pub(crate) fn before_slice(self: &Arc<Self>, job: executor::Job) {
+        self.add_job(job, JobTime::Before);
+    }
+
+    fn add_job(self: &Arc<Self>, job: executor::Job, time: JobTime) {
         self.change_now(|work| {
             if !work.has_ended() && work.jobs.len() < JOBS_MAX {
-                work.jobs.push((job, persists));
+                work.jobs.push((job, time));
             }
         });
     }
@@ -343,10 +356,13 @@ impl<C: ApplyStatus> ApplyScheduler<C> {
         prefetch::shared(self);
         let mut work = self.work();
         let mut slice = work.take_slice();
-        let jobs = if slice.is_some() { take(&mut work.jobs) } else { Vec::new() };
+        let mut jobs = if slice.is_some() { take(&mut work.jobs) } else { Vec::new() };
         drop(work);
         if let Some(slice) = &mut slice {
-            slice.persist |= jobs.iter().any(|(_, persists)| *persists);
+            slice.persist |= jobs.iter().any(|(_, time)| *time == JobTime::AfterPersist);
+            for (job, _) in jobs.extract_if(.., |(_, time)| *time == JobTime::Before) {
+                job(&mut slice.executor);
+            }
             slice.run();
             if slice.fault.is_none() {
                 jobs.into_iter().for_each(|(job, _)| job(&mut slice.executor));

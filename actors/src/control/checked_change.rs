@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use polyraft_core::cluster::cluster_version::NEWEST;
+use polyraft_core::cluster::cluster_version::{NEWEST, WITH_MOMENTS};
 use polyraft_core::cluster::health::ClusterHealth;
 use polyraft_core::cluster::registry::{
     Change, Command, NodeState, REGISTRY_GROUP, Refusal, Registry, RegistryError,
@@ -49,9 +49,24 @@ pub async fn make(
 ) -> Result<(), RegistryError> {
     match check(parts, &change, is_forced, !is_forced).await? {
         (risks, _) if !risks.is_empty() && !is_forced => Err(RegistryError::AtRisk(risks)),
-        (_, Some(command)) => registry_client::insist(parts, command).await.map(drop),
+        (_, Some(command)) => {
+            if let (Change::RemoveNode { node, is_dead: true }, true) = (change, is_forced) {
+                give_up_sole_copies(parts, node).await?;
+            }
+            registry_client::insist(parts, command).await.map(drop)
+        }
         (_, None) => Ok(()),
     }
+}
+
+/// Groups without another replica could never leave a dead node, so its removal would not end.
+async fn give_up_sole_copies(parts: &Arc<NodeParts>, dead: NodeId) -> Result<(), RegistryError> {
+    let registry = current(parts).await?;
+    let is_silent = !super::maintenance::is_connected(parts, dead);
+    let loss = registry.loss_of(dead).filter(|_| is_silent && registry.version() >= WITH_MOMENTS);
+    let Some(recovery) = loss else { return Ok(()) };
+    tracing::warn!(node = %dead, groups = recovery.lost.len(), "groups are lost with their only node");
+    registry_client::insist(parts, Command::Recover(Box::new(recovery))).await.map(drop)
 }
 
 /// The risks of a change, and its command unless the registry has it already. If it `may_wait`, risks get [`RISKS_PASS`]
@@ -68,7 +83,15 @@ async fn check(
         if is_made(&registry, change) && (!is_forced || is_over(&registry, change)) {
             return Ok((Vec::new(), None));
         }
-        let mut health = survey::survey(parts).await;
+        let mut health = match *change {
+            Change::RemoveNode { node, .. } if registry.version() >= WITH_MOMENTS => {
+                let (mut health, usages) =
+                    tokio::join!(survey::survey(parts), super::balancing::usages(parts));
+                health.plan_removal(&registry, &usages, node, is_forced);
+                health
+            }
+            _ => survey::survey(parts).await,
+        };
         count_half_working_votes(parts, &mut health);
         note_obstacles(parts, &mut health);
         let risks = health.risks_of(&registry, change);

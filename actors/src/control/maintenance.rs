@@ -5,10 +5,12 @@
 //! ```
 //!
 //! These are no actors: each call is a future, on the reconciler or on a local caller. Every call may be repeated.
-//! Not here: the order of the calls, which `polyraft` has. Only comparisons are led from here.
+//! Not here: the order of the calls, which `polyraft` has. Only comparisons and the search for a moment are led from here.
 
 mod backup;
 pub mod comparison;
+pub mod moment;
+mod passes;
 pub mod positions;
 mod recovery;
 mod restore;
@@ -33,6 +35,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) use recovery::follow_given_up;
+pub use restore::undeleted;
 pub use salvage::verify_state;
 
 use crate::control::{block_repair, entry_repair, registry_client, scrub};
@@ -125,6 +128,11 @@ async fn carry_out(parts: &Arc<NodeParts>, call: Kind) -> Outcome<Answer> {
             Kind::Survey(call) => answer.surveyed = Some(positions::here(parts, call).await?),
             Kind::OpenBackup(call) => answer.opened = Some(backup::open(parts, call).await?),
             Kind::ReadBackup(call) => answer.part = backup::read(parts, call).await?,
+            Kind::OpenPass(call) => answer.opened = Some(passes::open(parts, call).await?),
+            Kind::RenewBackup(backup) => answer.groups = passes::renew(parts, backup),
+            Kind::EndBackup(backup) => passes::end(parts, backup),
+            Kind::Hold(call) => answer.surveyed = Some(moment::hold(parts, &call)),
+            Kind::PinPasses(call) => passes::pin_all(parts, &call),
             Kind::WriteRestore(call) => restore::write(parts, call).await?,
             Kind::CancelRestore(group) => restore::cancel(parts, group).await,
             Kind::Hash(call) => answer.hashed = Some(comparison::hash(parts, call).await?),

@@ -32,13 +32,18 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 /// The planner's input for new groups, without asking any node. They have no size yet, so percentages do for disks.
 pub fn cluster<'a>(parts: &NodeParts, registry: &'a Registry) -> Cluster<'a> {
+    balancer::cluster(registry, &usages(parts))
+}
+
+/// What heartbeats say of the nodes that run.
+pub fn usages(parts: &NodeParts) -> std::collections::BTreeMap<NodeId, Usage> {
     let of_peer = |peer| (peer, Some((parts.directory.beats.disk_percent(peer).into(), 100)));
     let peers = parts.directory.leaders.live().into_iter().map(of_peer);
     let disks = peers.chain([(parts.node, parts.disk_usage())]);
     let usages = disks.map(|(node, disk)| {
         (node, Usage { disk, is_impaired: parts.should_get_no_quorum(node), ..Usage::default() })
     });
-    balancer::cluster(registry, &usages.collect())
+    usages.collect()
 }
 
 /// The registry as a quorum confirms it, which is bootstrapped if there is none: a node cannot know that no other has just

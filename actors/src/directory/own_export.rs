@@ -5,6 +5,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
+use polyraft_core::apply::executor::Executor;
 use polyraft_core::apply::own_snapshot::Export;
 use polyraft_core::ports::state_machine::ApplyError;
 use polyraft_core::ports::{Chunk, StorageError};
@@ -36,13 +37,14 @@ impl OwnExport {
     pub fn begin(&self, reply: oneshot::Sender<ReadChunk>) {
         let (slot, machine) = (self.slot.clone(), self.group.machine.clone());
         self.group.desk.after_persist(Box::new(move |executor| {
-            let begun = Export::begin(executor).map(|export| {
-                let leased = Leased { export, _lease: machine.share() };
-                *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(leased);
-                (Chunk::default(), None)
-            });
-            let _ = reply.send(begun.map_err(unreadable));
+            let begun = begin(executor, &slot, machine.share());
+            let _ = reply.send(begun.map(|()| (Chunk::default(), None)));
         }));
+    }
+
+    /// Takes the cut now, on the worker that has the executor.
+    pub fn begin_here(&self, executor: &mut Executor) -> Result<(), StorageError> {
+        begin(executor, &self.slot, self.group.machine.share())
     }
 
     /// Reads the next chunk, after the reply to the call before.
@@ -72,6 +74,16 @@ impl Drop for OwnExport {
         let slot = std::mem::take(&mut self.slot);
         self.workers.run(Box::new(move || drop(slot)));
     }
+}
+
+fn begin(
+    executor: &mut Executor,
+    slot: &Mutex<Option<Leased>>,
+    lease: Option<Arc<()>>,
+) -> Result<(), StorageError> {
+    let export = Export::begin(executor).map_err(unreadable)?;
+    *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(Leased { export, _lease: lease });
+    Ok(())
 }
 
 fn unreadable(error: ApplyError) -> StorageError {

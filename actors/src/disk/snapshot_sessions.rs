@@ -15,10 +15,10 @@ use polyraft_core::ids::GroupId;
 use polyraft_core::mutation::Mutation;
 use polyraft_core::ports::files::FileEnds;
 use polyraft_core::ports::{Chunk, StateFlush, StateSnapshots, StorageError};
-use polyraft_core::snapshot::sender::SnapshotSender;
+use polyraft_core::snapshot::sender::{PassState, SnapshotSender};
 use polyraft_core::time::Moment;
 
-use crate::messages::snapshot::{ReadChunk, RenewSnapshots, SnapshotId};
+use crate::messages::snapshot::{BeginPass, ReadChunk, RenewSnapshots, SnapshotId};
 
 /// A snapshot that is neither used nor renewed within this time is forgotten.
 const IDLE_MAX: Duration = Duration::from_secs(60);
@@ -28,6 +28,8 @@ struct Given {
     group: GroupId,
     sender: SnapshotSender,
     asked: Moment,
+    /// Whether a backup begins its passes. It then outlasts a cut.
+    is_of_backup: bool,
 }
 
 /// The snapshots under way.
@@ -42,13 +44,62 @@ pub(crate) struct SnapshotSessions {
 }
 
 impl SnapshotSessions {
-    /// A flush is durable: what it changed is sent again.
-    pub fn flushed(&mut self, flushes: &[StateFlush]) {
-        for given in self.given.values_mut() {
-            for flush in flushes.iter().filter(|flush| flush.group == given.group) {
-                given.sender.flushed(flush.writes.keys());
-            }
+    /// These flushes are next: pinned passes keep what they overwrite.
+    pub fn before_flush(&mut self, flushes: &[StateFlush], store: &dyn StateSnapshots) {
+        self.each_sender(flushes, |sender, it| {
+            sender.before_flush(it.group, it.writes.keys(), store)
+        });
+    }
+
+    /// They are durable: what they changed is sent again. All senders together keep `memory_bytes_max` for that.
+    pub fn flushed(&mut self, flushes: &[StateFlush], memory_bytes_max: usize) {
+        self.each_sender(flushes, |sender, flush| sender.flushed(flush.writes.keys()));
+        let mut bytes: usize = self.given.values().map(|it| it.sender.memory_bytes()).sum();
+        while bytes > memory_bytes_max
+            && let Some(largest) = self.given.values_mut().max_by_key(|it| it.sender.memory_bytes())
+        {
+            bytes -= largest.sender.memory_bytes();
+            largest.sender.free_memory();
+            bytes += largest.sender.memory_bytes();
         }
+    }
+
+    fn each_sender(
+        &mut self,
+        flushes: &[StateFlush],
+        visit: impl Fn(&mut SnapshotSender, &StateFlush),
+    ) {
+        if self.given.is_empty() {
+            return;
+        }
+        let mut by_group = BTreeMap::<_, Vec<_>>::new();
+        flushes.iter().for_each(|flush| by_group.entry(flush.group).or_default().push(flush));
+        for Given { group, sender, .. } in self.given.values_mut() {
+            by_group.get(group).into_iter().flatten().for_each(|flush| visit(sender, flush));
+        }
+    }
+
+    /// Begins the next pass of a backup.
+    pub fn begin_pass(&mut self, pass: BeginPass, now: Moment, store: &dyn StateSnapshots) {
+        let BeginPass { copy, group, files, unflushed, reply } = pass;
+        if let Some(sender) = files.map(SnapshotSender::to) {
+            self.given.insert(copy, Given { group, sender, asked: now, is_of_backup: true });
+        }
+        // A flush that was refused, or sent to an earlier flusher, leaves a gap below the buffer.
+        let fits = unflushed
+            .as_ref()
+            .is_none_or(|(base, _)| store.applied(group).is_ok_and(|it| it.0 == *base));
+        let given = self.given.get_mut(&copy).filter(|_| fits);
+        let begun = given.ok_or(StorageError::UnknownGroup { group }).and_then(|given| {
+            given.sender.begin_pass(group, unflushed.as_ref().map(|(_, buffer)| buffer), store)
+        });
+        // An Err means that the backup has stopped waiting.
+        let _ = reply.send(begun.map_err(|error| unless_whole(error, group, store)));
+    }
+
+    /// Forgets a backup's sessions.
+    pub fn end_passes(&mut self, sessions: &[SnapshotId]) {
+        sessions.iter().for_each(|session| drop(self.given.remove(session)));
     }
 
     /// The next chunk. `first` begins a snapshot, for a receiver with these files.
@@ -60,26 +111,28 @@ impl SnapshotSessions {
         now: Moment,
         store: &dyn StateSnapshots,
     ) -> ReadChunk {
-        self.given.retain(|_, given| now.since(given.asked) < IDLE_MAX);
         if let Some(files) = first {
-            self.given
-                .insert(snapshot, Given { group, sender: SnapshotSender::to(files), asked: now });
+            let sender = SnapshotSender::to(files);
+            self.given.insert(snapshot, Given { group, sender, asked: now, is_of_backup: false });
         }
-        let given = self.given.get_mut(&snapshot).filter(|given| given.group == group);
+        let given = self
+            .given
+            .get_mut(&snapshot)
+            .filter(|it| it.group == group && now.since(it.asked) < IDLE_MAX);
         let given = given.ok_or(StorageError::UnknownGroup { group })?;
         given.asked = now;
-        // A state that is being deleted, or flushed in parts, may lack files without being damaged.
-        let unless_whole = |error: StorageError| match error.is_damage()
-            && store.applied(group).is_err_and(|it| !it.is_damage())
-        {
-            true => StorageError::UnknownGroup { group },
-            false => error,
+        let read = match given.is_of_backup {
+            true => given.sender.next_of_pass(group, store).map(|(chunk, state)| match state {
+                PassState::Open => (chunk, None),
+                PassState::Inexact => (chunk, Some(Default::default())),
+                PassState::Cut(index, term) => (chunk, Some((index, term))),
+            }),
+            false => given.sender.next(group, store),
         };
-        let read = given.sender.next(group, store).map_err(unless_whole);
-        if !matches!(read, Ok((_, None))) {
+        if !read.as_ref().is_ok_and(|(_, cut)| cut.is_none() || given.is_of_backup) {
             self.given.remove(&snapshot);
         }
-        read
+        read.map_err(|error| unless_whole(error, group, store))
     }
 
     /// Restarts the idle time of sessions. One that has ended stays ended.
@@ -135,10 +188,19 @@ impl SnapshotSessions {
         now: Moment,
         store: &dyn StateSnapshots,
     ) -> Result<bool, StorageError> {
+        self.given.retain(|_, given| now.since(given.asked) < IDLE_MAX);
         self.taken.retain(|_, (_, since)| now.since(*since) < IDLE_MAX);
         self.paused.retain(|_, since| now.since(*since) < IDLE_MAX);
         let is_wanted = |group| self.taken.contains_key(&group) || self.paused.contains_key(&group);
         let unwanted = store.leftovers().into_iter().find(|group| !is_wanted(*group));
         unwanted.map_or(Ok(false), |group| store.clear(group).map(|_| true))
+    }
+}
+
+/// A state that is being deleted, or flushed in parts, may lack files without being damaged.
+fn unless_whole(error: StorageError, group: GroupId, store: &dyn StateSnapshots) -> StorageError {
+    match error.is_damage() && store.applied(group).is_err_and(|it| !it.is_damage()) {
+        true => StorageError::UnknownGroup { group },
+        false => error,
     }
 }

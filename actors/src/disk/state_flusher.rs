@@ -32,7 +32,8 @@ use crate::disk::snapshot_sessions::SnapshotSessions;
 use crate::messages::disk::{Flush, Flushed, OpenState, RemoveState};
 use crate::messages::reconciler::CheckAlive;
 use crate::messages::snapshot::{
-    EndSnapshot, InstallSnapshot, ReadSnapshot, ReceiveSnapshot, RenewSnapshots,
+    BeginPass, EndPasses, EndSnapshot, InstallSnapshot, ReadSnapshot, ReceiveSnapshot,
+    RenewSnapshots,
 };
 use crate::messages::store_kind::{StoreKind, count_damage, note_damage, record_failed};
 use crate::messages::supervisor::{GroupRefused, StorageFailed};
@@ -53,6 +54,8 @@ struct BuildDigests;
 
 /// Rows that one transaction changes at most. Each may copy a page.
 const ROWS_MAX: usize = 1 << 16;
+/// What outgoing snapshots and backups remember of the flushes meanwhile, at most.
+const SNAPSHOT_BYTES_MAX: usize = 1 << 30;
 /// Between two pieces that are deleted.
 const CLEAN_UP_PAUSE: Duration = Duration::from_millis(10);
 /// Between two checks for something to delete.
@@ -84,6 +87,7 @@ enum Queued {
     Install(InstallSnapshot),
     Remove(RemoveState),
     Read(ReadSnapshot),
+    Pass(BeginPass),
 }
 
 impl Queued {
@@ -93,6 +97,7 @@ impl Queued {
             Self::Open(OpenState { group, .. })
             | Self::Install(InstallSnapshot { group, .. })
             | Self::Remove(RemoveState { group, .. })
+            | Self::Pass(BeginPass { group, .. })
             | Self::Read(ReadSnapshot { group, .. }) => *group,
         }
     }
@@ -116,6 +121,7 @@ pub struct StateFlusher {
     refused: Option<Recipient<GroupRefused>>,
     queue: VecDeque<Queued>,
     snapshots: SnapshotSessions,
+    snapshot_bytes_max: usize,
     aside: BTreeMap<GroupId, Aside>,
     /// Those of them that go on now, in turn.
     going: VecDeque<GroupId>,
@@ -149,6 +155,7 @@ impl StateFlusher {
             refused: None,
             queue: VecDeque::new(),
             snapshots: SnapshotSessions::default(),
+            snapshot_bytes_max: SNAPSHOT_BYTES_MAX,
             aside: BTreeMap::new(),
             going: VecDeque::new(),
             waiting: Vec::new(),
@@ -167,6 +174,12 @@ impl StateFlusher {
     #[must_use]
     pub(crate) fn sharing(self, disk: &DiskHandle) -> Self {
         Self { is_full: disk.is_state_full.clone(), panics: disk.state_panics.clone(), ..self }
+    }
+
+    /// The same, on a node with this much memory.
+    #[must_use]
+    pub(crate) fn within(self, memory_bytes: usize) -> Self {
+        Self { snapshot_bytes_max: SNAPSHOT_BYTES_MAX.min(memory_bytes / 8), ..self }
     }
 
     /// The same, reporting the damage of one group to `refused` instead of failing.
@@ -215,6 +228,8 @@ impl StateFlusher {
         match self.aside.get_mut(&group) {
             Some(aside) => aside.behind.push(Queued::Flush(flush)),
             None => {
+                self.snapshots
+                    .before_flush(std::slice::from_ref(&flush.flush), self.store.copies());
                 self.aside.insert(group, Aside { flush, behind: Vec::new(), is_full: false });
                 self.going.push_back(group);
             }
@@ -252,6 +267,7 @@ impl StateFlusher {
         }
         let started = self.clock.now();
         let flushes: Vec<StateFlush> = batch.iter().map(|f| f.flush.clone()).collect();
+        self.snapshots.before_flush(&flushes, self.store.copies());
         match self.panics.call("flushing", None, || self.store.flush(&flushes)) {
             Ok(damaged) => {
                 note_mended(damaged);
@@ -314,7 +330,7 @@ impl StateFlusher {
     }
 
     fn tell_flushed(&mut self, batch: Vec<Flush>, flushes: &[StateFlush]) {
-        self.snapshots.flushed(flushes);
+        self.snapshots.flushed(flushes, self.snapshot_bytes_max);
         let bytes = flushes.iter().map(write_bytes).sum::<usize>();
         metrics::counter!("polyraft_state_flush_bytes_total").increment(bytes as u64);
         failpoint::pass(Step::FlushTold);
@@ -398,6 +414,7 @@ impl StateFlusher {
                     let _ = open.reply.send(opened);
                 }
                 Queued::Read(read) => self.read_snapshot(read),
+                Queued::Pass(pass) => self.begin_pass(pass),
                 Queued::Install(install) => self.install(install),
                 Queued::Remove(RemoveState { group, reply }) => {
                     self.snapshots.ended(group);
@@ -444,6 +461,10 @@ impl StateFlusher {
         let _ = reply.send(self.snapshots.read(copy, group, is_first.then_some(files), now, store));
     }
 
+    fn begin_pass(&mut self, pass: BeginPass) {
+        self.snapshots.begin_pass(pass, self.clock.now(), self.store.copies());
+    }
+
     fn receive_snapshot(&mut self, message: ReceiveSnapshot, ctx: &mut Context<Self>) {
         let ReceiveSnapshot { group, copy, chunk, reply } = message;
         if chunk.is_some() && !self.snapshots.has_taken(group, copy) {
@@ -472,6 +493,7 @@ fn refuse(queued: Queued) {
     match queued {
         Queued::Flush(_) => {}
         Queued::Read(read) => drop(read.reply.send(Err(StorageError::Poisoned))),
+        Queued::Pass(pass) => drop(pass.reply.send(Err(StorageError::Poisoned))),
         Queued::Open(open) => drop(open.reply.send(Err(StorageError::Poisoned))),
         Queued::Install(install) => drop(install.reply.send(Err(StorageError::Poisoned))),
         Queued::Remove(remove) => drop(remove.reply.send(Err(StorageError::Poisoned))),
@@ -561,6 +583,27 @@ impl Handler<ReadSnapshot> for StateFlusher {
 
     fn handle(&mut self, message: ReadSnapshot, _: &mut Self::Context) {
         self.read_snapshot(message);
+    }
+}
+
+impl Handler<BeginPass> for StateFlusher {
+    type Result = ();
+
+    fn handle(&mut self, pass: BeginPass, ctx: &mut Self::Context) {
+        // In the queue it ends a batch of flushes, so it waits there only for its own group.
+        let is_queued = self.queue.iter().any(|queued| queued.group() == pass.group);
+        match is_queued || self.aside.contains_key(&pass.group) {
+            true => self.enqueue(Queued::Pass(pass), ctx),
+            false => self.begin_pass(pass),
+        }
+    }
+}
+
+impl Handler<EndPasses> for StateFlusher {
+    type Result = ();
+
+    fn handle(&mut self, EndPasses(sessions): EndPasses, _: &mut Self::Context) {
+        self.snapshots.end_passes(&sessions);
     }
 }
 

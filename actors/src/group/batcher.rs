@@ -367,7 +367,8 @@ impl Batcher {
         if now < self.hold_until {
             return;
         }
-        if !self.conditions.is_empty() && !self.check_conditions(now) {
+        let is_held = self.ports.cell.are_proposals_held(now);
+        if is_held || !self.conditions.is_empty() && !self.check_conditions(now) {
             self.hold_until = now.after(REFORWARD_PAUSE);
             return;
         }

@@ -2,7 +2,7 @@
 
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, Term};
 use polyraft_core::ports::files::FileEnds;
-use polyraft_core::ports::{Chunk, Cut, GroupIdentity, Jump, StorageError};
+use polyraft_core::ports::{Chunk, Cut, GroupIdentity, Jump, StateFlush, StorageError};
 use polyraft_core::wire::snapshot_wire::SnapshotFrame;
 use tokio::sync::oneshot;
 
@@ -16,6 +16,8 @@ messages!(
     EndSnapshot,
     RenewSnapshots,
     ReadSnapshot,
+    BeginPass,
+    EndPasses,
     ReceiveSnapshot,
     FetchSnapshot,
     SnapshotArrived
@@ -60,7 +62,8 @@ pub struct RenewSnapshots {
 /// A snapshot, by the node that receives it and the number that this node has drawn.
 pub type SnapshotId = (NodeId, u64);
 
-/// What the flusher has read: a chunk, and the moment that it shows if it is the last.
+/// What the flusher has read: a chunk, and the moment that it shows if it is the last. A backup's pass that shows no
+/// one moment ends with entry 0.
 pub type ReadChunk = Result<(Chunk, Option<(LogIndex, Term)>), StorageError>;
 
 /// Command from the transfer actor: read the next chunk of a snapshot. At most one per snapshot is outstanding.
@@ -77,6 +80,20 @@ pub struct ReadSnapshot {
     /// Answered at once.
     pub reply: oneshot::Sender<ReadChunk>,
 }
+
+/// Command from a backup: begin a pass, behind the group's flushes so far. At most two per session are outstanding.
+pub(crate) struct BeginPass {
+    pub copy: SnapshotId,
+    pub group: GroupId,
+    /// Begins the session, for a receiver with these files.
+    pub files: Option<FileEnds>,
+    /// Pins the pass to a write buffer, which lies on top of this index.
+    pub unflushed: Option<(LogIndex, StateFlush)>,
+    pub reply: oneshot::Sender<Result<(), StorageError>>,
+}
+
+/// Command from a backup: forget these sessions. One per backup.
+pub(crate) struct EndPasses(pub Vec<SnapshotId>);
 
 /// Command from the transfer actor: keep part of a snapshot. At most one per group is outstanding.
 #[derive(Debug)]

@@ -341,7 +341,7 @@ impl SnapshotTransfer {
             }
             given.window.advance(bytes, now);
             given.served = now;
-            self.sending.charge(if given.late.have_begun() { 0 } else { bytes }, now);
+            self.sending.charge(if given.late.is_exempt(chunk) { 0 } else { bytes }, now);
             metrics::counter!("polyraft_copy_bytes_total", "direction" => "given")
                 .increment(bytes as u64);
             self.read_ahead(id, ctx);

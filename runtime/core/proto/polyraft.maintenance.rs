@@ -3,7 +3,7 @@
 pub struct Call {
     #[prost(
         oneof = "call::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
     )]
     pub kind: ::core::option::Option<call::Kind>,
 }
@@ -45,6 +45,21 @@ pub mod call {
         /// likewise; of a replica whose log is damaged. Any cursor asks how the check has ended
         #[prost(message, tag = "14")]
         CheckState(super::Scrub),
+        /// from cluster version 13 on
+        #[prost(message, tag = "15")]
+        OpenPass(super::OpenPass),
+        /// likewise
+        #[prost(uint64, tag = "16")]
+        RenewBackup(u64),
+        /// likewise
+        #[prost(uint64, tag = "17")]
+        EndBackup(u64),
+        /// likewise
+        #[prost(message, tag = "18")]
+        Hold(super::Hold),
+        /// likewise
+        #[prost(message, tag = "19")]
+        PinPasses(super::PinPasses),
     }
 }
 /// Only the fields that belong to the call are set.
@@ -66,6 +81,9 @@ pub struct Answer {
     pub hashed: ::core::option::Option<Hashed>,
     #[prost(message, optional, tag = "7")]
     pub scrubbed: ::core::option::Option<Scrubbed>,
+    /// that a backup reads here
+    #[prost(uint64, repeated, tag = "8")]
+    pub groups: ::prost::alloc::vec::Vec<u64>,
 }
 /// Asks a node how far its replicas are.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -131,6 +149,10 @@ pub struct Position {
     /// if the machine was asked, and has answered
     #[prost(bool, tag = "13")]
     pub is_empty: bool,
+    #[prost(uint64, tag = "14")]
+    pub term: u64,
+    #[prost(bool, tag = "15")]
+    pub leads: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Member {
@@ -162,11 +184,59 @@ pub struct OpenBackup {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Opened {
-    /// 0: the state has the version `unless`
+    /// 0: the state has the version `unless`, or only a pinned pass can read it
     #[prost(uint64, tag = "1")]
     pub ticket: u64,
     #[prost(message, optional, tag = "2")]
     pub version: ::core::option::Option<Version>,
+    /// the pass has all rows, so those of earlier passes are void
+    #[prost(bool, tag = "3")]
+    pub is_whole: bool,
+}
+/// Opens the next pass over a group's state, which has what has changed since the one before.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct OpenPass {
+    /// a random number of the caller's
+    #[prost(uint64, tag = "1")]
+    pub backup: u64,
+    #[prost(uint64, tag = "2")]
+    pub group: u64,
+    #[prost(bool, tag = "3")]
+    pub is_first: bool,
+    /// with the first: what the caller has already
+    #[prost(message, repeated, tag = "4")]
+    pub files: ::prost::alloc::vec::Vec<KnownFile>,
+    #[prost(message, optional, tag = "5")]
+    pub unless: ::core::option::Option<Version>,
+    #[prost(enumeration = "PassEnd", tag = "6")]
+    pub end: i32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KnownFile {
+    #[prost(uint64, tag = "1")]
+    pub file: u64,
+    #[prost(uint64, tag = "2")]
+    pub stored: u64,
+    #[prost(fixed32, tag = "3")]
+    pub crc: u32,
+}
+/// The groups' leaders take no proposal into their logs for this long. Answered with the positions that the replicas have published.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Hold {
+    #[prost(uint64, repeated, tag = "1")]
+    pub groups: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, tag = "2")]
+    pub duration_ms: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PinPasses {
+    #[prost(uint64, tag = "1")]
+    pub backup: u64,
+    #[prost(uint64, repeated, tag = "2")]
+    pub groups: ::prost::alloc::vec::Vec<u64>,
+    /// of each
+    #[prost(uint64, repeated, tag = "3")]
+    pub indexes: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadBackup {
@@ -342,4 +412,41 @@ pub struct Restored {
     pub time_ms: u64,
     #[prost(bytes = "bytes", tag = "3")]
     pub command: ::prost::bytes::Bytes,
+}
+/// The entry that a pass shows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum PassEnd {
+    /// none, unless the group is idle
+    Anywhere = 0,
+    /// that of `PinPasses`
+    AtPin = 1,
+    /// one behind every acknowledged write
+    Confirmed = 2,
+    /// the last that the replica knows to be committed
+    Committed = 3,
+}
+impl PassEnd {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Anywhere => "PASS_END_ANYWHERE",
+            Self::AtPin => "PASS_END_AT_PIN",
+            Self::Confirmed => "PASS_END_CONFIRMED",
+            Self::Committed => "PASS_END_COMMITTED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "PASS_END_ANYWHERE" => Some(Self::Anywhere),
+            "PASS_END_AT_PIN" => Some(Self::AtPin),
+            "PASS_END_CONFIRMED" => Some(Self::Confirmed),
+            "PASS_END_COMMITTED" => Some(Self::Committed),
+            _ => None,
+        }
+    }
 }

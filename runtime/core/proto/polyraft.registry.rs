@@ -786,6 +786,9 @@ pub struct Layout {
     /// the replica that receives that backup, until the group is settled
     #[prost(uint64, tag = "8")]
     pub seed: u64,
+    /// of a group on named nodes that has fewer; from cluster version 13 on
+    #[prost(uint32, tag = "9")]
+    pub voters_asked: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Topic {
@@ -811,6 +814,12 @@ pub struct Topic {
     /// of the last change
     #[prost(fixed64, tag = "10")]
     pub request: u64,
+    /// from cluster version 13 on
+    #[prost(uint32, optional, tag = "11")]
+    pub voters_max: ::core::option::Option<u32>,
+    /// likewise
+    #[prost(bool, tag = "12")]
+    pub repairs_pinned: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Setting {
@@ -860,6 +869,8 @@ pub struct ChangeLayout {
     pub spread: ::core::option::Option<Spread>,
     #[prost(message, optional, tag = "8")]
     pub assignment: ::core::option::Option<Assignment>,
+    #[prost(message, optional, tag = "9")]
+    pub removal: ::core::option::Option<Removal>,
 }
 /// Nested message and enum types in `ChangeLayout`.
 pub mod change_layout {
@@ -892,6 +903,8 @@ pub mod change_layout {
         Resume = 7,
         Pause = 8,
         Cancel = 9,
+        /// node, removal; from cluster version 13 on
+        RemoveNode = 10,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -910,6 +923,7 @@ pub mod change_layout {
                 Self::Resume => "KIND_RESUME",
                 Self::Pause => "KIND_PAUSE",
                 Self::Cancel => "KIND_CANCEL",
+                Self::RemoveNode => "KIND_REMOVE_NODE",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -925,10 +939,26 @@ pub mod change_layout {
                 "KIND_RESUME" => Some(Self::Resume),
                 "KIND_PAUSE" => Some(Self::Pause),
                 "KIND_CANCEL" => Some(Self::Cancel),
+                "KIND_REMOVE_NODE" => Some(Self::RemoveNode),
                 _ => None,
             }
         }
     }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Removal {
+    #[prost(bool, tag = "1")]
+    pub is_dead: bool,
+    #[prost(bool, tag = "2")]
+    pub is_forced: bool,
+    /// nodes
+    #[prost(uint64, repeated, tag = "3")]
+    pub running: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "4")]
+    pub groups: ::prost::alloc::vec::Vec<u64>,
+    /// of each
+    #[prost(message, repeated, tag = "5")]
+    pub assignments: ::prost::alloc::vec::Vec<Assignment>,
 }
 /// What the balancer needs to know of a node.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1050,6 +1080,15 @@ pub struct Restore {
     /// nodes
     #[prost(uint64, repeated, tag = "7")]
     pub running: ::prost::alloc::vec::Vec<u64>,
+    /// a group that exists takes placement and layout too; from cluster version 13 on
+    #[prost(bool, tag = "8")]
+    pub is_placed_anew: bool,
+    /// of another topic of that name, which is deleted; likewise
+    #[prost(uint64, tag = "9")]
+    pub replaced_epoch: u64,
+    /// for the topic, also if it exists; likewise
+    #[prost(message, repeated, tag = "10")]
+    pub settings: ::prost::alloc::vec::Vec<Setting>,
 }
 /// Data directories are given up, after the loss of a quorum.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -4,6 +4,7 @@
 
 pub mod comparison;
 pub mod frames;
+pub mod moment;
 pub mod survivors;
 
 /// The messages of `proto/maintenance.proto`.

@@ -91,6 +91,16 @@ pub enum Mutation {
     RestoreUntold,
     /// A backup is read before the acknowledged writes are in the durable state.
     BackupUnconfirmed,
+    /// A backup holds no proposals, and takes each group's entry from one round of questions.
+    MomentUnchecked,
+    /// A pinned pass of a snapshot reads what later flushes have written.
+    PinnedRowsOverwritten,
+    /// A restore fills each group as soon as it has emptied it, while others still serve their old state.
+    RestoredOneByOne,
+    /// Old backups are deleted although a recovery has lost data since.
+    PrunedAfterLoss,
+    /// A group on every node has a voter on each, although one zone has most of them.
+    ZonesIgnored,
     /// Replicas are compared at different entries.
     EntriesMixed,
     /// A file's new end is committed before its bytes are durable.

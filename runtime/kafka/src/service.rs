@@ -120,6 +120,7 @@ impl Service for Internal {
             TopicAction::Alter(config) if !config.settings.keys().eq([FIRST_SETTING]) => {
                 Err(format!("an internal topic has the setting {FIRST_SETTING} and no other; only its replicas can be altered"))
             }
+            TopicAction::Delete => Err("this topic is internal, and has all of Kafka's users, or all committed offsets; --accept-data-loss deletes it".into()),
             _ => Ok(()),
         }
         }

@@ -13,6 +13,8 @@ use Rule::{Boolean, Fraction, Int, Long, Replicas, Word, Words};
 
 /// The one setting that the runtime stores itself.
 pub const MIN_IN_SYNC: &str = "min.insync.replicas";
+/// The setting that suspends `retention.ms` until a time, in milliseconds since the Unix epoch.
+pub const RETENTION_HOLD_SETTING: &str = "polyraft.retention.hold.until.ms";
 /// The highest `max.message.bytes`. A record batch and its command's header must fit into one command.
 pub const MESSAGE_BYTES_MAX: usize = polyraft::limits::COMMAND_BYTES_MAX - 1024;
 
@@ -28,6 +30,8 @@ const QUOTED_CHARS_MAX: usize = 100;
 pub struct TopicSettings {
     /// How long records are kept. `None`: for ever.
     pub retention_ms: Option<u64>,
+    /// No record expires by its age before this time.
+    pub held_until_ms: u64,
     /// How much a partition keeps. `None`: everything.
     pub retention_bytes: Option<u64>,
     /// The size at which a new file begins.
@@ -62,6 +66,7 @@ impl TopicSettings {
         let number = |setting| limit(setting).unwrap_or_default();
         Self {
             retention_ms: limit(&RETENTION_MS),
+            held_until_ms: number(&RETENTION_HOLD),
             retention_bytes: limit(&RETENTION_BYTES),
             segment_bytes: number(&SEGMENT_BYTES),
             segment_ms: number(&SEGMENT_MS),
@@ -294,6 +299,12 @@ const TIMESTAMP_AFTER: Setting = row(
 );
 /// Kafka waits for all replicas in sync because any of them may become the leader. Raft elects only a replica that has every
 /// committed entry, so a majority gives readers the same promise, and one slow replica delays no producer.
+const RETENTION_HOLD: Setting = row(
+    RETENTION_HOLD_SETTING,
+    "0",
+    Long(0),
+    "No record expires by its age before this time, in milliseconds since 1970. A restore sets it.",
+);
 const ACK: Setting = row(
     "polyraft.ack",
     "quorum",
@@ -311,7 +322,7 @@ const NO_THROTTLE: &str = "No effect: the node's own rate limit for snapshots ap
 const HINT: &str = "No effect: a hint for Kafka's storage.";
 
 /// Every setting, ascending by name.
-pub static SETTINGS: [Setting; 34] = [
+pub static SETTINGS: [Setting; 35] = [
     row("cleanup.policy", "delete", Words(&["delete"]), "Only delete: there is no compaction."),
     row("compression.gzip.level", "-1", Int(-1, 9), NO_COMPRESSION),
     row("compression.lz4.level", "9", Int(1, 17), NO_COMPRESSION),
@@ -340,6 +351,7 @@ pub static SETTINGS: [Setting; 34] = [
         "Replicas that must have a record; 1 if there is one.",
     ),
     ACK,
+    RETENTION_HOLD,
     row("preallocate", "false", ANY, HINT),
     row("remote.log.copy.disable", "false", ANY, NO_TIERS),
     row("remote.log.delete.on.disable", "false", ANY, NO_TIERS),
@@ -372,6 +384,7 @@ mod tests {
     #[test]
     fn stored_values_replace_the_defaults_unless_they_are_bad() {
         let defaults = TopicSettings {
+            held_until_ms: 0,
             retention_ms: Some(7 * 24 * 3_600_000),
             retention_bytes: None,
             segment_bytes: 128 << 20,

@@ -10,34 +10,41 @@
 //! # Ok(()) }
 //! ```
 //!
-//! Each group is saved as of one entry, with every write that was acknowledged before its turn. The groups together are not
-//! of one moment. `deploy/BACKUP.md` is the manual.
+//! The groups are saved as a crash of all nodes at [one moment](Manifest::is_of_one_moment) could have left them.
+//! `deploy/BACKUP.md` is the manual.
 
 mod files;
+mod filling;
 mod folder;
+mod group_copy;
+mod group_files;
+mod history;
 mod manifest;
 mod restoring;
 mod served;
 mod taking;
+mod targets;
 #[doc(hidden)]
 pub mod transfer;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 use std::{fmt, io};
 
 pub use manifest::{Manifest, MissingGroup, SavedGroup};
 pub(crate) use manifest::{check_unambiguous, is_named};
 #[doc(hidden)]
-pub use restoring::{import, restore};
+pub use restoring::{import, recreate, restore};
 #[doc(hidden)]
 pub use taking::take;
 
 use crate::MaintenanceError;
 use crate::node::Node;
 
-/// The partitions of a topic with this key in its [settings](crate::TopicConfig::settings) are copied before all other groups,
-/// whatever its value. Use it for groups that refer to positions in others, so that no restored position is ahead.
+/// The partitions of a topic with this key in its [settings](crate::TopicConfig::settings) are copied before all other groups
+/// if a backup cannot have one moment. Its value does not matter. Use it for groups that refer to positions in others.
 pub const FIRST_SETTING: &str = "polyraft.backup.first";
 
 /// The lowest rate of a backup, in bytes per second.
@@ -49,9 +56,10 @@ pub const RATE_MIN: u64 = 1 << 20;
 pub struct BackupOptions {
     /// Only these: names of groups, names of topics, `TOPIC/INDEX` or `id:ID`. Default: none, which means all.
     pub groups: Vec<String>,
-    /// At least [`RATE_MIN`]; default 32 MiB. Rows that change while their group is read are read again without a limit.
+    /// At least [`RATE_MIN`]; default 32 MiB. What the groups write meanwhile is read without a limit.
     pub bytes_per_second: u64,
-    /// After a complete backup of all groups, keep this many such backups and delete all older ones. Default: delete nothing.
+    /// After a complete backup of all groups, keep this many such backups and delete older ones, but for the last one before each
+    /// recovery and the last of one moment. Default: delete nothing.
     pub keep: Option<std::num::NonZeroUsize>,
     /// Is told how far it is.
     pub progress: ProgressHook,
@@ -70,17 +78,22 @@ impl Default for BackupOptions {
 pub struct RestoreOptions {
     /// Only these, as in [`BackupOptions::groups`].
     pub groups: Vec<String>,
-    /// Another name for the one group that is restored.
+    /// Another name for the one group or topic that is restored. A topic of one partition stays a topic if it is named as `TOPIC/`.
     pub rename: Option<String>,
-    /// The kinds of partitions that may get a new name. That name selects the state machine, which must understand their state.
+    /// The kinds of partitions that may leave their topic by a new name. That name selects the state machine, which must understand their state.
     /// Default: all.
     pub kinds_renamed: Option<Vec<String>>,
-    /// **Delete** what groups of the same names hold now. Without it only empty groups are filled.
+    /// **Delete** what groups and topics of the same names hold now. Without it only empty ones are replaced.
     pub replace: bool,
     /// The name of the backup's cluster, if this one has another.
     pub from_cluster: Option<String>,
     /// Restore a backup that lacks groups.
     pub accept_missing: bool,
+    /// Make every check, and say what would be done, but change nothing.
+    pub dry_run: bool,
+    /// By kind, [settings](crate::TopicConfig::settings) that restored topics get before they serve. Below cluster version 13, a
+    /// topic that exists does not get them.
+    pub settings: BTreeMap<String, BTreeMap<String, String>>,
     /// Is told how far it is.
     pub progress: ProgressHook,
 }
@@ -95,7 +108,7 @@ pub struct Progress {
     pub done: usize,
     /// Groups that have to.
     pub groups: usize,
-    /// Bytes that were read or written in this stage.
+    /// Bytes that were read or written so far.
     pub bytes: u64,
 }
 
@@ -123,6 +136,18 @@ pub struct Backup {
     pub dir: PathBuf,
     /// What is in it. Look at [`Manifest::missing`] and [`SavedGroup::is_confirmed`].
     pub manifest: Manifest,
+    /// Sentences about the backups of its folder: why one is not deleted, or was passed over.
+    pub notes: Vec<String>,
+    /// Of one that was just taken: the bytes that came from the cluster. The rest is linked from the backup before.
+    pub copied_bytes: u64,
+    /// Likewise: the longest time for which proposals had to wait.
+    pub longest_hold: Duration,
+}
+
+impl Backup {
+    fn new(manifest: Manifest, dir: PathBuf) -> Self {
+        Self { dir, manifest, notes: Vec::new(), copied_bytes: 0, longest_hold: Duration::ZERO }
+    }
 }
 
 /// What a restore has done.
@@ -133,6 +158,8 @@ pub struct Restored {
     pub backup: Backup,
     /// The groups that it has restored, by the names in messages.
     pub restored: Vec<String>,
+    /// The groups and topics whose data it has deleted for that.
+    pub replaced: Vec<String>,
     /// Those that an earlier run has restored from the same files. They are left as they are.
     pub skipped: Vec<String>,
     /// Those that serve, but whose other replicas were not done when the wait ended. The cluster goes on with them.
@@ -196,14 +223,24 @@ fn listed(names: &[String]) -> String {
 pub fn verify(dir: impl AsRef<Path>) -> Result<Backup, BackupError> {
     let backup = folder::find(dir.as_ref(), |_| true)?;
     files::read_registry(&backup)?;
-    backup.manifest.groups.iter().try_for_each(|group| files::check(&backup.dir, group))?;
+    backup.manifest.groups.iter().try_for_each(|group| group_files::check(&backup.dir, group))?;
     Ok(backup)
+}
+
+/// The backups in a folder, the newest first. It reads only manifests and registries. Blocks.
+///
+/// # Errors
+/// The folder cannot be read, or has no backup. One whose manifest cannot be read is an error in the list.
+pub fn list(dir: impl AsRef<Path>) -> Result<Vec<Result<Backup, BackupError>>, BackupError> {
+    history::list(dir.as_ref())
 }
 
 impl Node {
     /// Saves groups in a new folder below `dir`, which is created if it is missing. Works on any node, also without a quorum.
     ///
-    /// The files of groups that have not changed are linked from the backup before. A backup that was interrupted less than 12
+    /// Proposals to these groups wait for about three round trips between nodes, and 0.8 s at most unless that fails three times.
+    ///
+    /// Unchanged groups, and the old bytes of state files, are linked from the backup before. A backup that was interrupted less than 12
     /// hours ago is continued. A group that no replica can give is listed in [`Manifest::missing`], and the others are saved.
     ///
     /// # Errors
@@ -224,8 +261,10 @@ impl Node {
 
     /// Brings groups and topics back from a backup, and waits until their replicas are in place. `dir` is as for [`verify`].
     ///
-    /// Groups keep their ids, if those are free. A group serves nothing until all of it is there. Its machine is then
-    /// [told](crate::StateMachine::after_restore), and its indexes and terms jump ahead. Needs cluster version 8.
+    /// Groups keep their ids, if those are free. All are emptied before the first is filled, and one serves nothing until all of it is there. Its machine is then
+    /// [told](crate::StateMachine::after_restore), and its indexes and terms jump ahead. Needs cluster version 9.
+    ///
+    /// A topic that was created again under the same name is deleted, and its handles end: look the topic up again.
     ///
     /// # Errors
     /// See [`BackupError`]. Files and names are checked before anything is changed.
@@ -241,5 +280,17 @@ impl Node {
         options: RestoreOptions,
     ) -> Result<Restored, BackupError> {
         restore(self, dir.as_ref(), options).await
+    }
+
+    /// Makes [lost partitions](crate::ClusterHealth::lost_partitions) anew, **empty**, and returns their titles. Each name is that
+    /// of a topic, or `TOPIC/INDEX`. Their machines are told as after a restore, and no other partition is touched.
+    ///
+    /// # Errors
+    /// A name means no lost partition, or the cluster refuses a step.
+    ///
+    /// # Cancellation
+    /// As for [`Self::restore`].
+    pub async fn recreate_partitions(&self, names: &[String]) -> Result<Vec<String>, BackupError> {
+        recreate(self, names, ProgressHook::default()).await
     }
 }

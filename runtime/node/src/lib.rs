@@ -158,7 +158,7 @@ pub use polyraft_core::maintenance::comparison::CompareConfig;
 #[doc(inline)]
 pub use polyraft_core::ports::own_storage::OwnStorage;
 pub use polyraft_core::ports::state_machine::{
-    ApplyContext, ApplyError, Response, State, StateError, StateMachine,
+    ApplyContext, ApplyError, Response, Restore, State, StateError, StateMachine,
 };
 pub use polyraft_core::ports::{
     CertificateFacts, LinkCertificates, LinkStatus, LinkTraffic, PeerAddress, StorageError,

@@ -119,6 +119,11 @@ pub trait Machine: Send + 'static {
         Ok(())
     }
 
+    /// See [`StateMachine::is_disposable_row`].
+    fn is_disposable_row(&self, _key: &[u8]) -> bool {
+        false
+    }
+
     /// See [`StateMachine::compares_row`].
     fn compares_row(&self, _key: &[u8]) -> bool {
         true
@@ -169,6 +174,10 @@ impl<M: Machine> StateMachine for Typed<M> {
         at: &ApplyContext,
     ) -> Result<(), ApplyError> {
         self.0.after_restore(state, at)
+    }
+
+    fn is_disposable_row(&self, key: &[u8]) -> bool {
+        self.0.is_disposable_row(key)
     }
 
     fn compares_row(&self, key: &[u8]) -> bool {

@@ -46,6 +46,7 @@ pub mod starting;
 pub mod status_report;
 pub mod summary;
 mod topic_routes;
+mod zone_check;
 
 use std::collections::BTreeMap;
 use std::future::Future;

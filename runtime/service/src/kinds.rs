@@ -24,6 +24,8 @@ pub enum TopicAction<'a> {
     Grow,
     /// Delete it.
     Delete,
+    /// The same for an internal topic, whose name begins with `__`, once the operator has accepted the loss of its data.
+    ForceDelete,
 }
 
 /// A service's say in what operators do with its topics. The error tells them why not.

@@ -21,6 +21,8 @@ pub enum Mutation {
     FirstBatchOvertaken,
     /// Kafka: a batch that is sent again is appended again.
     DuplicatesAppended,
+    /// After a restore or a recovery, a partition gives the lost offsets to new records.
+    LostOffsetsReused,
     /// Kafka: a batch gets its node's time, whatever those before it have.
     AppendTimeFalls,
     /// Kafka: a member of an earlier generation may commit offsets.

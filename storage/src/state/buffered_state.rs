@@ -288,6 +288,12 @@ impl<T: TableStore> GroupState for BufferedState<T> {
         Some(flush)
     }
 
+    fn unflushed(&self) -> Option<(LogIndex, StateFlush)> {
+        let (applied, applied_term) = self.applied;
+        let writes = Arc::new(self.active.writes().clone());
+        Some((self.frozen_applied, StateFlush { group: self.group, applied, applied_term, writes }))
+    }
+
     fn flushed(&mut self) {
         if let Some(frozen) = self.frozen.take() {
             self.open.set_durable(frozen.applied);

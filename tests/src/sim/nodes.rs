@@ -81,11 +81,13 @@ pub enum Workload {
     Kafka,
     /// The same for etcd's.
     Etcd,
+    /// Backups, restores, recoveries and removals, with a bank and Kafka's consumers.
+    Backups,
 }
 
 impl Workload {
     /// All of them.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::Faults,
         Self::Bootstrap,
         Self::Snapshots,
@@ -102,6 +104,7 @@ impl Workload {
         Self::Waits,
         Self::Kafka,
         Self::Etcd,
+        Self::Backups,
     ];
 
     /// Its name on the command line.
@@ -193,6 +196,7 @@ impl Run {
                 Workload::Waits => Box::pin(waits::play(self)).await,
                 Workload::Kafka => Box::pin(services::play::<services::Kafka>(self)).await,
                 Workload::Etcd => Box::pin(services::play::<services::Etcd>(self)).await,
+                Workload::Backups => Box::pin(services::backups::play(self)).await,
                 Workload::Sessions => Box::pin(sessions::play(self)).await,
             }
         };

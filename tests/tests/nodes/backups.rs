@@ -130,7 +130,7 @@ async fn a_group_is_replaced_only_if_asked_and_its_readers_learn_of_the_gap() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_what_is_left_or_has_changed_is_read() {
+async fn a_resumed_backup_is_current_and_the_next_reads_only_what_has_changed() {
     let (cluster, dir) = (start(1).await, tempfile::tempdir().unwrap());
     let node = cluster.node(1);
     for name in ["a", "b", "c", "d", "e", "f"] {
@@ -146,18 +146,16 @@ async fn only_what_is_left_or_has_changed_is_read() {
     }
     let unfinished = backup::verify(&dir).unwrap_err().to_string();
     assert!(unfinished.contains("unfinished"), "{unfinished}");
-    let mut written = Vec::new();
-    for name in ["a", "b", "c", "d", "e", "f"] {
-        written.push(write(node, name, "y").await.get());
-    }
+    let written = write(node, "a", "y").await.get();
     let resumed = node.backup(&dir, BackupOptions::default()).await.unwrap().manifest;
-    let stale = resumed.groups.iter().zip(written).filter(|(it, index)| it.index < *index).count();
-    assert!(stale > 0, "nothing is taken over: {resumed:?}");
+    assert!(resumed.is_of_one_moment() && resumed.groups[0].index == written, "{resumed:?}");
 
+    write(node, "b", "y").await;
     let mut pruning = BackupOptions::default();
     pruning.keep = 1.try_into().ok();
     let next = node.backup(&dir, pruning).await.unwrap();
-    assert_eq!(next.manifest.groups.iter().filter(|it| !it.is_unchanged).count(), stale);
+    assert_eq!(next.manifest.groups.iter().filter(|it| !it.is_unchanged).count(), 1);
+    assert!(next.copied_bytes < 2 * next.manifest.groups[1].bytes, "{next:?}");
     assert_eq!(backup::verify(&dir).unwrap().manifest, next.manifest);
     assert_eq!(fs::read_dir(&dir).unwrap().count(), 2, "one backup, and the lock");
     cluster.stop().await;
@@ -197,7 +195,7 @@ async fn an_unfit_backup_is_refused_by_name_before_any_change() {
         ("manifest.json", |_| None, "this backup is incomplete"),
         ("manifest.json", |it| Some(it[..100].into()), "manifest.json is damaged"),
         ("manifest.json", |it| edited(it, "first", "other"), "manifest.json is damaged"),
-        ("manifest.json", |it| edited(it, "_backup\": 1", "_backup\": 2"), "a newer polyraft"),
+        ("manifest.json", |it| edited(it, "_backup\": 2", "_backup\": 3"), "a newer polyraft"),
     ];
     for (file, damage, why) in cases {
         let path = taken.dir.join(file);
@@ -272,5 +270,39 @@ async fn the_kept_side_of_two_recoveries_takes_the_other_back() {
     fs::remove_dir_all(cluster.node(2).config().data_dir()).unwrap();
     cluster.restart(2).await.unwrap().ready(DEADLINE).await.unwrap();
     assert_eq!((kept.fenced(), read(cluster.node(2), "jobs").await), (None, "a1".into()));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_topic_returns_under_another_name_and_in_place_of_a_new_one() {
+    let (cluster, dir) = (start(3).await, tempfile::tempdir().unwrap());
+    let (node, spec) = (cluster.node(1), TopicSpec::new("events", "log").partitions(2).voters(3));
+    let topic = node.create_topic(spec.clone()).await.unwrap();
+    let kept = node.partition(&topic, 1).unwrap().propose("a").await.unwrap().index;
+    node.backup(&dir, BackupOptions::default()).await.unwrap();
+    node.delete_topic(topic.id(), topic.epoch()).await.unwrap();
+    node.create_topic(spec).await.unwrap();
+
+    let renaming =
+        restoring(|it| (it.groups, it.rename) = (vec!["events".into()], Some("old".into())));
+    let mut planning = renaming.clone();
+    planning.dry_run = true;
+    assert_eq!(node.restore(&dir, planning).await.unwrap().restored.len(), 2);
+    assert!(node.read_metadata().await.unwrap().topic("old").is_none());
+    node.restore(&dir, renaming).await.unwrap();
+    node.restore(&dir, RestoreOptions::default()).await.expect("the new topic is empty");
+    for (id, name) in [(1, "events"), (2, "events"), (3, "old")] {
+        let registry = cluster.node(id).read_metadata().await.unwrap();
+        let partition = cluster.node(id).partition(registry.topic(name).expect(name), 1).unwrap();
+        let partition = partition.with_deadline(DEADLINE);
+        let next = partition.propose("").await.unwrap().index;
+        assert_eq!(partition.read("").await.unwrap(), "a");
+        let restore = partition.last_restore().await.unwrap().expect("it was restored");
+        assert!(
+            kept <= restore.kept_upto && restore.kept_upto < restore.resumed_after,
+            "{restore:?}"
+        );
+        assert!(restore.resumed_after < next, "{restore:?}");
+    }
     cluster.stop().await;
 }

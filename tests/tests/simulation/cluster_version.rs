@@ -125,6 +125,7 @@ fn a_quorum_that_is_lost_during_an_upgrade_is_recovered_unverified() {
         let [new, old, dead] = [1, 2, 3].map(NodeId::new);
         let version = WITH_DIGESTS - 1;
         let mut options = held();
+        options.settings.hold_version = Some(version);
         options.rewrite = Arc::new(move |from, _, frame| {
             if from != old || !is_heartbeat_frame(&frame) {
                 return Some(frame);

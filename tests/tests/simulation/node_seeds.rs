@@ -123,6 +123,16 @@ fn retries_duties_and_feeds_repeat_nothing() {
 }
 
 #[test]
+fn restored_books_balance_and_no_consumer_skips() {
+    let backups = ["backed up", "backup interrupted", "pruned", "restored in place", "new cluster"];
+    assert_holds(
+        Workload::Backups,
+        12,
+        &[&backups[..], &["topic restored", "recovered", "node replaced"]].concat(),
+    );
+}
+
+#[test]
 fn disasters_cost_no_more_than_was_said() {
     let recoveries = ["recovered", "recovery interrupted", "lost as predicted", "fenced"];
     let others =

@@ -9,9 +9,9 @@ use bytes::Bytes;
 use polyraft_core::error::with_causes;
 use polyraft_core::ids::{GroupId, LogIndex};
 use polyraft_core::maintenance::proto::{OpenBackup, Opened, ReadBackup};
-use polyraft_core::maintenance::{PART_BYTES_MAX, frames};
+use polyraft_core::maintenance::{MaintenanceError, PART_BYTES_MAX, frames};
 use polyraft_core::mutation::Mutation;
-use polyraft_core::ports::{Chunk, Cut};
+use polyraft_core::ports::{Chunk, Cut, StorageError};
 use tokio::sync::oneshot;
 
 use super::{Outcome, Refused, Unavailable, restarted, running, until, with_executor};
@@ -27,8 +27,9 @@ use crate::runtime::mailbox::deliver_fact;
 impl Source {
     /// Has the next chunk read.
     fn ask(&self, parts: &NodeParts, ticket: u64) -> oneshot::Receiver<ReadChunk> {
-        let ((reply, read), is_first) = (oneshot::channel(), self.frame.1.is_empty());
-        let (copy, group) = ((parts.node, ticket), self.group);
+        let (reply, read) = oneshot::channel();
+        let is_first = self.frame.1.is_empty() && self.pass_of.is_none();
+        let (copy, group) = ((parts.node, self.pass_of.unwrap_or(ticket)), self.group);
         match (&self.export, parts.actors()) {
             (Some(export), _) if is_first => export.begin(reply),
             (Some(export), _) => export.read(reply),
@@ -46,18 +47,11 @@ impl Source {
         let read = self.reading.insert(reading).await;
         self.reading = None;
         let read = read.map_err(|_| restarted())?;
-        if let Some(damage) = read.as_ref().err().filter(|error| error.is_damage()) {
-            // A state that is being deleted or replaced may look damaged.
-            if self.export.is_none() && self.cell.addrs().is_some() {
-                parts.heed_damage(self.group, damage);
-            }
-            *self.cell.backup_damage.lock().unwrap_or_else(PoisonError::into_inner) =
-                Some(with_causes(damage));
-        }
-        let (chunk, cut) = read.map_err(|error| Unavailable(with_causes(&error)))?;
-        let configuration = (*self.cell.status().configuration).clone();
-        let cut = cut.map(|(applied, term)| Cut { applied, term, configuration });
+        let (chunk, cut) = read.map_err(|error| unreadable(parts, &self.cell, &error))?;
         self.has_last = cut.is_some();
+        let configuration = (*self.cell.status().configuration).clone();
+        let cut = cut.filter(|(applied, _)| *applied > LogIndex::ZERO);
+        let cut = cut.map(|(applied, term)| Cut { applied, term, configuration });
         let (start, bytes) = &self.frame;
         self.frame = (start + bytes.len() as u64, frames::encode(Chunk { cut, ..chunk }));
         Ok(())
@@ -66,8 +60,7 @@ impl Source {
 
 pub(super) async fn open(parts: &Arc<NodeParts>, call: OpenBackup) -> Outcome<Opened> {
     let (cell, addrs) = running(parts, call.group)?;
-    let damage = cell.backup_damage.lock().unwrap_or_else(PoisonError::into_inner).take();
-    damage.map_or(Ok(()), |why| Err(Unavailable(why)))?;
+    check_undamaged(&cell)?;
     let needed = if call.confirms { confirmed(&cell).await? } else { cell.status().commit };
     if needed == LogIndex::ZERO {
         return Err(Unavailable("the group has never had a leader".into()));
@@ -78,7 +71,7 @@ pub(super) async fn open(parts: &Arc<NodeParts>, call: OpenBackup) -> Outcome<Op
     };
     let version = with_executor(&addrs, |executor| executor.version()).await?;
     if call.unless == Some(version) && version.index >= needed.get() {
-        return Ok(Opened { ticket: 0, version: Some(version) });
+        return Ok(Opened { ticket: 0, version: Some(version), is_whole: false });
     }
     if !cell.supports_snapshots() {
         return Err(Refused("its machine's own storage has no snapshots".into()));
@@ -87,15 +80,41 @@ pub(super) async fn open(parts: &Arc<NodeParts>, call: OpenBackup) -> Outcome<Op
         .await;
     let version = with_executor(&addrs, |executor| executor.version()).await?;
     let export = cell.storage.is_own().then(|| OwnExport::new(addrs, parts.workers.clone()));
-    let (group, ticket) = (GroupId::new(call.group), parts.entropy.next_u64() >> 12 | 1);
-    let source =
-        Source { group, cell, export, frame: Default::default(), has_last: false, reading: None };
+    let ticket = new_ticket(parts);
+    let source = Source::new(GroupId::new(call.group), cell, export, None);
     parts.slots.transfers.backups.insert(ticket, source)?;
-    Ok(Opened { ticket, version: Some(version) })
+    Ok(Opened { ticket, version: Some(version), is_whole: true })
+}
+
+/// Never 0, and exact as a number of JSON.
+pub(super) fn new_ticket(parts: &NodeParts) -> u64 {
+    parts.entropy.next_u64() >> 12 | 1
+}
+
+/// The error of a read that has failed. Damage is reported, and sends the next backup to another replica.
+pub(super) fn unreadable(
+    parts: &NodeParts,
+    cell: &GroupCell,
+    error: &StorageError,
+) -> MaintenanceError {
+    if error.is_damage() {
+        // A state that is being deleted or replaced may look damaged.
+        if !cell.storage.is_own() && cell.addrs().is_some() {
+            parts.heed_damage(cell.status().group, error);
+        }
+        *cell.backup_damage.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some(with_causes(error));
+    }
+    Unavailable(with_causes(error))
+}
+
+pub(super) fn check_undamaged(cell: &GroupCell) -> Outcome<()> {
+    let damage = cell.backup_damage.lock().unwrap_or_else(PoisonError::into_inner).take();
+    damage.map_or(Ok(()), |why| Err(Unavailable(why)))
 }
 
 /// An entry behind every write that was acknowledged.
-async fn confirmed(cell: &GroupCell) -> Outcome<LogIndex> {
+pub(super) async fn confirmed(cell: &GroupCell) -> Outcome<LogIndex> {
     let confirmed = registry_client::ask(cell, |reply| ConfirmIndex { reply }).await;
     let index = confirmed.and_then(|bytes| Some(u64::from_be_bytes(bytes[..].try_into().ok()?)));
     index.map(LogIndex::new).ok_or_else(|| Unavailable("the group has no leader".into()))

@@ -12,7 +12,7 @@ use polyraft_core::maintenance::proto::{
     Answer, Directory, Member, Position, Survey, Surveyed, Version,
 };
 use polyraft_core::maintenance::survivors::Survivors;
-use polyraft_core::status::Health;
+use polyraft_core::status::{GroupStatus, Health, Role};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -112,16 +112,18 @@ pub(super) async fn here(parts: &Arc<NodeParts>, survey: Survey) -> Outcome<Surv
     Ok(Surveyed { data: parts.data, connected, directories, positions })
 }
 
-async fn position(parts: &NodeParts, cell: &GroupCell, asks_machine: bool) -> Outcome<Position> {
-    let status = cell.status();
+/// What a replica's status says. Its last entry need not be durable.
+pub(super) fn published(status: &GroupStatus) -> Position {
     let among = |ids: &[ReplicaId]| {
         let members = status.configuration.members.iter().filter(|it| ids.contains(&it.replica));
         members.map(|it| Member { replica: it.replica.get(), node: it.node.get() }).collect()
     };
-    let mut position = Position {
+    Position {
         group: status.group.get(),
         replica: status.replica.get(),
-        name: status.name.to_string(),
+        last: status.last.get(),
+        term: status.term.get(),
+        leads: status.role == Role::Leader && status.health == Health::Healthy,
         commit: status.commit.get(),
         applied: status.applied.get(),
         configuration: status.configuration.index.get(),
@@ -132,7 +134,12 @@ async fn position(parts: &NodeParts, cell: &GroupCell, asks_machine: bool) -> Ou
             Health::Healthy | Health::Restarting | Health::Stopped => None,
         },
         ..Position::default()
-    };
+    }
+}
+
+async fn position(parts: &NodeParts, cell: &GroupCell, asks_machine: bool) -> Outcome<Position> {
+    let status = cell.status();
+    let mut position = Position { name: status.name.to_string(), last: 0, ..published(&status) };
     if position.fault.is_none() {
         match log_end(parts, status.group).await? {
             Ok(end) => (position.last_term, position.last) = end,

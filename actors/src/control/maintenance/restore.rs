@@ -1,10 +1,10 @@
 //! Restore: a stream of chunks becomes the first replica of a group, as a snapshot from a leader would.
 //!
 //! ```text
-//! the registry names this node's replica ─ every earlier one is deleted ─→ chunks ─→ installed, as the only voter
+//! the registry names this node's replica ─ the earlier ones are deleted ─→ chunks ─→ installed, as the only voter
 //! ```
 //!
-//! Promise: the group serves nothing before all of it is here, and never beside a replica of its earlier state.
+//! Promise: the group serves nothing before all of it is here, and never beside a quorum of its earlier state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,14 +13,14 @@ use bytes::Bytes;
 use polyraft_core::cluster::registry::{Registry, ReplicaState};
 use polyraft_core::entry::Member;
 use polyraft_core::error::with_causes;
-use polyraft_core::ids::{GroupId, ReplicaId};
+use polyraft_core::ids::{GroupId, NodeId, ReplicaId};
 use polyraft_core::maintenance::frames::Decoder;
 use polyraft_core::maintenance::proto::WriteRestore;
 use polyraft_core::ports::{Chunk, GroupIdentity, Jump};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::{Outcome, Refused, Unavailable};
+use super::{Outcome, Refused, Unavailable, is_connected};
 use crate::control::registry_client;
 use crate::messages::snapshot::ReceiveSnapshot;
 use crate::messages::supervisor::InstallGroup;
@@ -83,11 +83,8 @@ fn check(
     let record =
         registry.groups().get(&group).filter(|_| registry.restored_from(group).1 == Some(seed));
     let record = record.ok_or_else(|| Refused("the group awaits no restore here".into()))?;
-    if let Some(old) = record.replicas.values().find(|it| it.state == ReplicaState::Retired) {
-        return Err(Unavailable(format!(
-            "node {} has not deleted its earlier replica yet",
-            old.node
-        )));
+    if let Some(node) = undeleted(parts, registry, group) {
+        return Err(Unavailable(format!("node {node} has not deleted its earlier replica yet")));
     }
     match parts.directory.group(group).filter(|cell| cell.is_stored()) {
         Some(cell) if cell.status().replica == replica => {
@@ -96,6 +93,16 @@ fn check(
         Some(_) => Err(Unavailable("it has not deleted its earlier replica yet".into())),
         None => Ok(record.name.clone()),
     }
+}
+
+/// A node whose replica of a group's earlier state must be deleted first. Nodes that are down are not waited for while they have
+/// only a minority: they can commit nothing, and delete theirs when they return.
+pub fn undeleted(parts: &NodeParts, registry: &Registry, group: GroupId) -> Option<NodeId> {
+    let replicas = registry.groups().get(&group)?.replicas.values();
+    let old = replicas.filter(|it| it.state == ReplicaState::Retired).map(|it| it.node);
+    let (up, down): (Vec<_>, Vec<_>) = old.partition(|node| is_connected(parts, *node));
+    let is_minority = 2 * down.len() < registry.assignment(group)?.voters.len();
+    up.first().or(down.first().filter(|_| !is_minority)).copied()
 }
 
 impl Sink {

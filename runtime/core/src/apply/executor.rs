@@ -137,6 +137,8 @@ pub struct Executor {
     /// The end of the log when the replica was restored, and the replica's fence.
     restored: Option<(LogIndex, Option<ReplicaFence>)>,
     pending: Option<Box<maintenance::Pending>>,
+    /// Of a persist for an export. The next regular one reports it.
+    persist_fault: Option<Box<ApplyFault>>,
 }
 
 impl Executor {
@@ -156,6 +158,7 @@ impl Executor {
             own_durable: None,
             restored: None,
             pending: None,
+            persist_fault: None,
         }
     }
 
@@ -196,6 +199,7 @@ impl Executor {
             self.state.key_bytes_max = STATE_KEY_BYTES_MAX;
         }
         self.feed = self.state.reserved(|state| Feed::load(state))?;
+        self.state.last_restore = self.feed.last_restore();
         self.state.reported(self.machine.open(&self.state)).map_err(ApplyFault::Open)?;
         let applied = self.applied();
         self.own_durable = self.machine.own_storage().map(|own| own.durable());
@@ -251,6 +255,7 @@ impl Executor {
     /// # Errors
     /// The group must be faulted and this executor dropped.
     pub fn persist(&mut self) -> Result<(), ApplyFault> {
+        self.persist_fault.take().map_or(Ok(()), |fault| Err(*fault))?;
         let applied = self.applied();
         if self.must_persist()
             && let Some(own) = self.machine.own_storage()
@@ -262,8 +267,9 @@ impl Executor {
         Ok(())
     }
 
-    /// The machine's own storage, if it has exactly the applied entries durable.
+    /// The machine's own storage, if it can be brought to have exactly the applied entries durable.
     pub(super) fn persisted_storage(&mut self) -> Option<&mut dyn OwnStorage> {
+        self.persist_fault = self.persist().err().map(Box::new);
         let is_level = self.own_durable == Some(self.applied());
         self.machine.own_storage().filter(|_| is_level)
     }
@@ -379,8 +385,9 @@ impl Executor {
             return self.answered(answer.map_err(ApplyError::from));
         }
         self.answered(Cursor::decode(cursor).map_err(ApplyError::other).and_then(|cursor| {
-            let page = self.state.noted(self.feed.page(&*self.state.state, cursor, self.applied()));
-            Ok(page?.encode_to_vec().into())
+            let page =
+                self.feed.page(&*self.state.state, cursor, self.applied(), self.untold_restore());
+            Ok(self.state.noted(page)?.encode_to_vec().into())
         }))
     }
 

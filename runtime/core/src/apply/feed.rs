@@ -14,6 +14,7 @@ use prost::Message;
 
 use crate::apply::rows::{self, Kind};
 use crate::ids::LogIndex;
+use crate::ports::state_machine::Restore;
 use crate::ports::state_machine::{State, StateError};
 
 /// Charged for a change beside its bytes.
@@ -22,6 +23,8 @@ const ROW_BYTES: u64 = 64;
 const PAGE_BYTES: u64 = 256 << 10;
 /// What one entry trims at most beyond what it adds, after the limit was lowered.
 const TRIM_BYTES: u64 = 256 << 10;
+/// Earlier restores that are remembered one by one.
+const GAPS_MAX: usize = 64;
 
 /// Where a reader goes on.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
@@ -49,6 +52,30 @@ pub struct Page {
     /// Changes after this entry are kept.
     #[prost(uint64, tag = "4")]
     pub floor: u64,
+    /// Of the last restore or recovery. Release 0.1.2 leaves it out.
+    #[prost(message, optional, tag = "5")]
+    pub last_gap: Option<Gap>,
+}
+
+/// A [`Restore`] as it is stored.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Gap {
+    #[prost(uint64, tag = "1")]
+    kept_upto: u64,
+    #[prost(uint64, tag = "2")]
+    resumed_after: u64,
+}
+
+impl From<Gap> for Restore {
+    fn from(gap: Gap) -> Self {
+        Self::new(LogIndex::new(gap.kept_upto), LogIndex::new(gap.resumed_after))
+    }
+}
+
+impl From<Restore> for Gap {
+    fn from(restore: Restore) -> Self {
+        Self { kept_upto: restore.kept_upto.get(), resumed_after: restore.resumed_after.get() }
+    }
 }
 
 /// The row that describes a group's feed.
@@ -68,6 +95,9 @@ pub(super) struct Feed {
     /// The entry behind which the log went on. A reader in between has seen changes that are lost.
     #[prost(uint64, tag = "5")]
     resumed_after: u64,
+    /// The same of earlier restores, the oldest first.
+    #[prost(message, repeated, tag = "6")]
+    earlier: Vec<Gap>,
 }
 
 impl Feed {
@@ -107,22 +137,37 @@ impl Feed {
         rows::put(state, &rows::key(Kind::Feed, &[]), self)
     }
 
-    /// The log has jumped from the entry `from` to `to`. Only the last jump is kept: readers before an earlier one begin anew.
+    /// The log has jumped from the entry `from` to `to`.
     pub fn lose(&mut self, state: &mut dyn State, from: u64, to: u64) -> Result<(), StateError> {
-        self.missed = self.missed.max(self.resumed_after);
+        self.earlier.extend(self.last_restore().map(Gap::from));
+        if self.earlier.len() > GAPS_MAX {
+            // Readers between the two oldest begin anew, although they have lost nothing.
+            self.earlier[0].resumed_after = self.earlier.remove(1).resumed_after;
+        }
         (self.kept_upto, self.resumed_after) = (from, to);
         rows::put(state, &rows::key(Kind::Feed, &[]), self)
     }
 
+    pub fn last_restore(&self) -> Option<Restore> {
+        let Self { kept_upto, resumed_after, .. } = *self;
+        (resumed_after > 0).then(|| Gap { kept_upto, resumed_after }.into())
+    }
+
+    /// `untold` is a restore after which no entry was applied yet.
     pub fn page(
         &self,
         state: &dyn State,
         at: Cursor,
         applied: LogIndex,
+        untold: Option<Restore>,
     ) -> Result<Page, StateError> {
         let mut page = Page { floor: self.trimmed.max(self.missed), ..Page::default() };
-        if (at.index, at.position) > (self.kept_upto + 1, 0) && at.index <= self.resumed_after {
-            page.floor = page.floor.max(self.resumed_after);
+        let latest = self.last_restore().into_iter().chain(untold).map(Gap::from);
+        for gap in self.earlier.iter().copied().chain(latest) {
+            if (at.index, at.position) > (gap.kept_upto + 1, 0) && at.index <= gap.resumed_after {
+                page.floor = page.floor.max(gap.resumed_after);
+            }
+            page.last_gap = Some(gap);
         }
         if at.index <= page.floor {
             return Ok(page);

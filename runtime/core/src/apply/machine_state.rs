@@ -10,6 +10,7 @@ use crate::apply::files;
 use crate::ids::GroupId;
 use crate::limits::{STATE_KEY_BYTES_MAX_BEFORE_3, STATE_KEY_RESERVED, STATE_VALUE_BYTES_MAX};
 use crate::mutation::Mutation;
+use crate::ports::state_machine::Restore;
 use crate::ports::state_machine::{ApplyError, State, StateError};
 use crate::ports::{GroupState, StorageError};
 
@@ -23,6 +24,7 @@ pub(super) struct MachineState {
     /// For machines with storage of their own.
     pub is_read_only: bool,
     pub key_bytes_max: usize,
+    pub last_restore: Option<Restore>,
     /// What a read met, as the machine may not pass it on.
     pub damage: RefCell<Option<StorageError>>,
     /// The changes of the entry that is being applied.
@@ -41,6 +43,7 @@ impl MachineState {
             entry,
             only_appends: None,
             is_read_only: false,
+            last_restore: None,
             key_bytes_max,
             damage,
             emitted,
@@ -217,6 +220,10 @@ impl State for MachineState {
     fn file_lengths(&self) -> Result<BTreeMap<u64, u64>, StateError> {
         let ends = self.noted(files::ends(&*self.state, self.group, 0, usize::MAX))?;
         Ok(ends.into_iter().map(|(file, end)| (file, end.length())).collect())
+    }
+
+    fn last_restore(&self) -> Option<Restore> {
+        self.last_restore
     }
 
     fn key_bytes_max(&self) -> usize {

@@ -44,7 +44,7 @@ pub struct Export {
 }
 
 impl Export {
-    /// Begins a snapshot as of the applied index. [`Executor::persist`] comes first.
+    /// Begins a snapshot as of the applied index. The machine persists first.
     ///
     /// # Errors
     /// The machine's or the state's. The executor is unharmed, and the call may be repeated.
@@ -56,7 +56,9 @@ impl Export {
             true
         })?;
         let own = executor.persisted_storage().filter(|_| cut.0 > LogIndex::ZERO);
-        let own = own.ok_or_else(|| failed("export", "the log is still being replayed"))?;
+        let own = own.ok_or_else(|| {
+            failed("export", "it has failed to persist, or the log is still being replayed")
+        })?;
         Ok(Self { cut, rows, reader: contained("export", || own.export())?, pieces: 0 })
     }
 

@@ -11,9 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use crate::cluster::cluster_version::WITH_SESSIONS;
 use crate::cluster::leadership::Leadership;
-use crate::cluster::placement::{REPLICAS_MAX, Spread};
 use crate::cluster::planner::{
     self, Cluster, Liveness, Measure, Move, MoveReason, Plan, PlanGroup, PlanNode,
 };
@@ -22,6 +20,10 @@ use crate::cluster::registry::{
 };
 use crate::ids::{GroupId, NodeId};
 use crate::time::Moment;
+
+mod refills;
+
+pub use refills::{after_removal, for_restore};
 
 /// A group below this size is small, and a node takes part in up to this many moves of small groups at once.
 const SMALL: (u64, usize) = (1 << 20, 64);
@@ -101,26 +103,13 @@ pub struct GroupUsage {
 pub fn plan(registry: &Registry, usages: &BTreeMap<NodeId, Usage>, measure: Measure) -> Plan {
     let cluster = cluster(registry, usages);
     let mut plan = planner::plan_titled(&cluster, measure, &|group| registry.title(group));
-    plan.moves.splice(..0, registry_move(registry, usages, cluster.nodes));
+    let mut first = refills::on_every_node(registry, usages, &cluster);
+    first.extend(refills::on_named_nodes(registry, usages, &cluster));
+    let moved = BTreeSet::from_iter(first.iter().map(|it| it.group));
+    plan.moves.retain(|it| !moved.contains(&it.group));
+    plan.moves.extend(first);
+    plan.moves.sort_by_key(|it| (it.group != REGISTRY_GROUP, it.reason));
     plan
-}
-
-/// Where the registry cannot be on every node, its voters leave dead nodes and spread over failure domains. It is planned
-/// alone, so it counts for no node's share.
-fn registry_move(
-    registry: &Registry,
-    usages: &BTreeMap<NodeId, Usage>,
-    nodes: BTreeMap<NodeId, PlanNode>,
-) -> Option<Move> {
-    if registry.version() < WITH_SESSIONS || nodes.len() <= REPLICAS_MAX {
-        return None;
-    }
-    let spread = Spread::voters(REPLICAS_MAX as u8);
-    let own = PlanGroup { spread: Some(&spread), ..group(registry, REGISTRY_GROUP, usages)? };
-    let mut plan = planner::plan(&Cluster { nodes, groups: vec![own] }, Measure::Count);
-    plan.moves
-        .pop()
-        .filter(|it| it.reason <= MoveReason::Spread && it.to.voters.len() == REPLICAS_MAX)
 }
 
 /// The planner's input. Nodes without a usage are down.

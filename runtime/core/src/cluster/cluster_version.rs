@@ -23,6 +23,7 @@
 //! | 10 | the server's topics for Kafka's clients, which earlier versions would take for keyspaces |
 //! | 11 | the sum of the registry's rows |
 //! | 12 | the digest of each state, second copies in the log and the data directory, the counts in etcd's commands |
+//! | 13 | backups of one moment, planned removals, topics that grow with the cluster, the jump of Kafka's offsets |
 //!
 //! Promise: the registry's version never falls. From version 2 on, nodes of versions 0 and 1 neither start on a member's
 //! data directory nor connect. This build does not serve in a cluster of a later version than its own. Release 0.1.2 lacks that
@@ -46,5 +47,7 @@ pub const WITH_FILES: u32 = 9;
 pub const WITH_REGISTRY_SUM: u32 = 11;
 /// The version that brought the digest of each state, and the other formats that reveal a disk fault.
 pub const WITH_DIGESTS: u32 = 12;
+/// The version that brought backups of one moment, and one planner for all placement.
+pub const WITH_MOMENTS: u32 = 13;
 /// The newest version that this build supports.
-pub const NEWEST: u32 = 12;
+pub const NEWEST: u32 = 13;

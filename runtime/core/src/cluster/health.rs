@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use crate::cluster::cluster_version::WITH_CHECKS;
 use crate::cluster::fitness::Obstacle;
+use crate::cluster::placement::Assignment;
 use crate::cluster::reconciler::LAG_MAX;
 use crate::cluster::registry::{
     GroupRecord, NodeState, REGISTRY_GROUP, REGISTRY_NAME, Registry, ReplicaState,
@@ -121,6 +122,8 @@ pub struct ClusterHealth {
     pub(super) outsider: Option<NodeId>,
     /// The groups without snapshots, each with the nodes that have said so.
     pub(super) fixed: BTreeMap<GroupId, BTreeSet<NodeId>>,
+    /// Where the planner sends the groups of the node whose removal is checked.
+    pub(super) planned: Option<BTreeMap<GroupId, Assignment>>,
 }
 
 /// One node.
@@ -157,6 +160,10 @@ pub struct GroupHealth {
     pub leader: Option<NodeId>,
     /// The nodes that are to have its voters.
     pub asked: BTreeSet<NodeId>,
+    /// How many voters it should have. That is more than [`Self::asked`] has while no node can take the others.
+    pub voters_asked: usize,
+    /// Whether a restore has emptied it, and has not filled it yet.
+    pub awaits_restore: bool,
     /// The nodes whose replicas vote.
     pub voters: BTreeSet<NodeId>,
     /// Those of them that serve and have caught up.
@@ -178,6 +185,12 @@ pub struct GroupHealth {
 }
 
 impl ClusterHealth {
+    /// The partitions that their topics lack, each as `TOPIC/INDEX`. They are in no [group](Self::groups), and serve nobody.
+    pub fn lost_partitions(&self) -> Vec<String> {
+        let lost = self.registry.iter().flat_map(|registry| registry.lost_partitions());
+        lost.map(|(topic, index)| format!("{}/{index}", topic.name())).collect()
+    }
+
     /// Whether a node has said that the group's own storage has no snapshots.
     #[doc(hidden)]
     pub fn lacks_snapshots(&self, group: GroupId) -> bool {
@@ -188,7 +201,7 @@ impl ClusterHealth {
 impl GroupHealth {
     /// Whether it has fewer live voters than it is to have.
     pub fn lacks_replicas(&self) -> bool {
-        self.live.len() < self.asked.len().max(self.min_in_sync)
+        self.live.len() < self.asked.len().max(self.voters_asked).max(self.min_in_sync)
     }
 }
 
@@ -223,6 +236,7 @@ impl From<Survey> for ClusterHealth {
             nodes,
             groups,
             fixed,
+            planned: None,
             outsider: (!has_joined).then_some(node),
         }
     }
@@ -315,6 +329,8 @@ impl Survey {
         let is_unfit =
             |m: &&Member| held.get(&m.node).is_some_and(|it| it.replica == m.replica && !it.serves);
         GroupHealth {
+            voters_asked: self.registry.as_ref().map_or(0, |all| all.voters_asked(group)),
+            awaits_restore: held.is_empty() && self.has_seed_answered(group),
             obstacles: Vec::new(),
             unfit: sets().flatten().filter(is_unfit).map(|member| member.node).collect(),
             damaged: damaged.map(|(node, _)| *node).collect(),
@@ -328,6 +344,12 @@ impl Survey {
             quorums: sets().map(judged).collect(),
             next_quorum: if is_changing { judged(&desired) } else { Vec::new() },
         }
+    }
+
+    /// Whether the node that is to receive a group's backup has answered.
+    fn has_seed_answered(&self, group: GroupId) -> bool {
+        let seed = self.registry.as_ref().and_then(|all| all.restored_from(group).1);
+        seed.is_some_and(|seed| self.inventories.contains_key(&seed.node))
     }
 
     fn name(&self, group: GroupId, record: Option<&GroupRecord>) -> String {

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use crate::ids::NodeId;
+use crate::mutation::Mutation;
 
 /// Most replicas that one group may have, learners included.
 pub const REPLICAS_MAX: usize = 7;
@@ -88,6 +89,26 @@ impl NodeLabels {
     pub fn shared_with(&self, other: &Self) -> usize {
         Domain::ALL.iter().take_while(|domain| self.get(**domain) == other.get(**domain)).count()
     }
+}
+
+/// The most voters, from 1 up to `limit`, that these nodes can hold without giving half of them to one failure domain. The widest
+/// kind counts of which there are three; without such a kind, no number survives the loss of a domain.
+pub(crate) fn voters_for(nodes: &[&NodeLabels], limit: usize) -> usize {
+    let sizes_at = |level: usize| {
+        let mut sizes = BTreeMap::<Vec<&str>, usize>::new();
+        for node in nodes {
+            *sizes
+                .entry(Domain::ALL[..=level].iter().map(|it| node.get(*it)).collect())
+                .or_default() += 1;
+        }
+        Vec::from_iter(sizes.into_values())
+    };
+    let most = limit.min(nodes.len()).max(1);
+    let sizes = (0..Domain::ALL.len()).map(sizes_at).find(|sizes| sizes.len() >= 3);
+    let fits = |voters: &usize| {
+        sizes.iter().flatten().map(|size| ((voters - 1) / 2).min(*size)).sum::<usize>() >= *voters
+    };
+    (3..=most).rfind(fits).filter(|_| !Mutation::ZonesIgnored.is_on()).unwrap_or(most)
 }
 
 /// Whether a text has 1 to `bytes_max` ASCII letters, digits, `.`, `_` and `-`.

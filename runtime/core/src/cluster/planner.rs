@@ -11,6 +11,7 @@ mod balancer;
 mod items;
 mod layout;
 mod new_groups;
+mod refill;
 mod repair;
 mod rule;
 mod selection;
@@ -26,6 +27,8 @@ use self::layout::{Layout, Resource};
 use crate::cluster::placement::{Assignment, NodeLabels, PlacementError, Spread};
 use crate::ids::{GroupId, NodeId};
 use crate::mutation::Mutation;
+
+pub(super) use refill::{Targets, refill};
 
 /// What the planner knows of a cluster.
 #[derive(Debug, Clone, Default)]
@@ -204,6 +207,30 @@ pub(super) fn plan_titled(
         balance(&mut layout, Resource::Leaders, start);
     }
     Plan { moves: moves(cluster, &layout), warnings: warnings::remaining(cluster, &layout, title) }
+}
+
+/// Only the moves that replace dead replicas and meet spreads.
+pub(super) fn meet_rules(cluster: &Cluster<'_>) -> Vec<Move> {
+    let mut layout = Layout::new(cluster, Measure::Count);
+    if !is_outage(cluster) {
+        repair::meet_rules(&mut layout);
+    }
+    moves(cluster, &layout)
+}
+
+/// Whether so many nodes are down that nothing should move.
+pub(super) fn is_outage(cluster: &Cluster<'_>) -> bool {
+    warnings::outage(cluster).is_some()
+}
+
+/// How many nodes can get a replica of a new group.
+pub(super) fn usable_nodes(cluster: &Cluster<'_>) -> usize {
+    Layout::new(cluster, Measure::Count).nodes.iter().filter_map(new_groups::tier).count()
+}
+
+/// Whether a disk with these used and total bytes should get no further replica.
+pub fn is_too_full((used, total): (u64, u64)) -> bool {
+    i128::from(used) * 100 > i128::from(total) * layout::DISK_TARGET_PERCENT
 }
 
 /// The difference between `cluster` and `layout`.

@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::cluster_version::{
-    WITH_BACKUPS, WITH_CHECKS, WITH_REGISTRY, WITH_SESSIONS, WITH_TOPICS,
+    WITH_BACKUPS, WITH_CHECKS, WITH_MOMENTS, WITH_REGISTRY, WITH_SESSIONS, WITH_TOPICS,
 };
 use crate::cluster::skip::CommandAt;
 use crate::cluster::topic::{Topic, TopicId};
@@ -28,12 +28,13 @@ pub mod feed;
 pub mod machine;
 
 pub use crate::cluster::placement::REPLICAS_MAX;
-pub use disasters::{Recovery, Restoration};
+pub use disasters::Recovery;
 use index::{Index, Touched};
 use layouts::{Layout, Rule};
-pub use layouts::{LayoutCommand, NodeProfile};
+pub use layouts::{LayoutCommand, NodeProfile, Removal};
 pub use metadata_error::MetadataError;
 pub use refusal::{Refusal, RegistryError};
+pub use restoration::{Restoration, RestoreNodes};
 pub use rows::topic_in_row;
 pub use topics::{TopicDraft, TopicUpdate};
 
@@ -367,6 +368,9 @@ impl Command {
             Self::Checked { .. } | Self::CancelRemoval { .. } | Self::CancelMove { .. } => {
                 WITH_CHECKS
             }
+            Self::Layout(command) if matches!(**command, LayoutCommand::RemoveNode(_)) => {
+                WITH_MOMENTS
+            }
             Self::PutTopics(_) | Self::DeleteTopic(..) | Self::Layout(_) => WITH_TOPICS,
             Self::DecideSkip { .. } => WITH_SESSIONS,
             Self::Restore(_) | Self::NoteBackup(_) => WITH_BACKUPS,
@@ -524,10 +528,11 @@ impl Registry {
                 nodes.insert(*node);
             }
         }
-        if nodes.is_empty() {
-            // All are being drained: better there than nowhere.
-            let members = self.nodes.keys().copied().filter(is_member);
-            nodes.extend(members.take(REPLICAS_MAX));
+        // A drain passes, and must not cost a replica. Earlier versions used such nodes only if all were drained.
+        if nodes.is_empty() || self.raised_to >= WITH_MOMENTS {
+            for node in self.nodes.keys().copied().filter(is_member) {
+                nodes.extend((nodes.len() < REPLICAS_MAX).then_some(node));
+            }
         }
         nodes
     }
@@ -570,7 +575,9 @@ impl Registry {
             Command::AddNode { node, address } => self.add_node(node, address)?,
             Command::JoinNode { node, data, replaces } => self.join_node(node, data, replaces)?,
             Command::DrainNode { node, is_draining } => self.drain_node(node, is_draining)?,
-            Command::RemoveNode { node, is_dead } => self.remove_node(node, is_dead, None)?,
+            Command::RemoveNode { node, is_dead } => {
+                self.remove_node(node, is_dead, None, &BTreeMap::new())?
+            }
             Command::RegisterGroups { node, groups } => {
                 let conflicts = self.register_groups(node, groups)?;
                 return Ok(Accepted { conflicts, ..Accepted::default() });
@@ -595,7 +602,7 @@ impl Registry {
             }
             Command::Checked { change, running, is_forced } => match change {
                 Change::RemoveNode { node, is_dead } => {
-                    self.remove_node(node, is_dead, Some((&running, is_forced)))?;
+                    self.remove_node(node, is_dead, Some((&running, is_forced)), &BTreeMap::new())?;
                 }
                 Change::MoveGroup { group, placement } => {
                     self.move_group(group, placement, is_forced)?;
@@ -648,10 +655,12 @@ mod layouts;
 mod metadata_error;
 mod nodes;
 mod refusal;
+mod restoration;
 mod row_hashes;
 mod rows;
 mod skips;
 mod topics;
+mod voter_counts;
 
 #[cfg(test)]
 mod tests;

@@ -8,13 +8,16 @@
 //! A check is of one moment. What goes down after it is the concern of each group's leader, which takes no step that
 //! leaves fewer live voters than are asked for (`reconciler/lead.rs`).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use crate::cluster::balancer::{self, Usage};
 use crate::cluster::cluster_version::WITH_CHECKS;
 use crate::cluster::fitness::Obstacle;
 use crate::cluster::health::{ClusterHealth, GroupHealth};
-use crate::cluster::registry::{Change, Command, REGISTRY_GROUP, Refusal, Registry};
+use crate::cluster::registry::{
+    Change, Command, LayoutCommand, REGISTRY_GROUP, Refusal, Registry, Removal,
+};
 use crate::ids::{GroupId, NodeId};
 
 /// Risks that one message names.
@@ -142,8 +145,33 @@ impl ClusterHealth {
         outsider.map(|node| Risk::NotJoined { node }).into_iter().chain(risks).collect()
     }
 
+    /// Has the planner choose where the groups of a node go, for the calls below.
+    #[doc(hidden)]
+    pub fn plan_removal(
+        &mut self,
+        registry: &Registry,
+        usages: &BTreeMap<NodeId, Usage>,
+        node: NodeId,
+        is_forced: bool,
+    ) {
+        self.planned = Some(balancer::after_removal(registry, usages, node, is_forced));
+    }
+
     /// The command for a change, in the terms of `registry`'s version.
     pub fn command(&self, registry: &Registry, change: Change, is_forced: bool) -> Command {
+        if let (&Change::RemoveNode { node, is_dead }, Some(planned)) =
+            (&change, self.planned.clone())
+        {
+            let running = self.running(registry);
+            return LayoutCommand::RemoveNode(Removal {
+                node,
+                is_dead,
+                is_forced,
+                running,
+                planned,
+            })
+            .into();
+        }
         match change {
             change if registry.version() >= WITH_CHECKS => {
                 Command::Checked { change, running: self.running(registry), is_forced }
@@ -190,7 +218,10 @@ impl ClusterHealth {
                 Change::RemoveNode { node, .. } => self.damage_without(group, &[*node].into()),
                 Change::MoveGroup { .. } => None,
             };
-            damage.or_else(|| group.loss_on(&next, &running, has_started)).filter(|_| is_affected)
+            let members = after.nodes().values().filter(|it| it.is_member()).count();
+            let is_short = next.len() < after.voters_asked(id).min(group.asked.len()).min(members);
+            let loss = damage.or_else(|| group.loss_on(&next, &running, has_started));
+            loss.or(is_short.then(|| (Loss::Redundancy, BTreeSet::new()))).filter(|_| is_affected)
         });
         Ok(losses.into_iter().chain(stuck).collect())
     }

@@ -82,6 +82,11 @@ pub struct TopicConfig {
     /// Voters that must have a proposal before it is acknowledged, from 1 to all. `None`: 2, or 1 with a single voter.
     /// It can be raised only as far as every partition has voters, so a topic that grows from one voter keeps 1.
     pub min_in_sync: Option<u8>,
+    /// Has the number of voters follow the cluster's members, up to this many, 1 to 7. It stays lower where one failure domain
+    /// would have half of them. A caller that changes only the number of voters ends that. Dropped below cluster version 13.
+    pub voters_max: Option<u8>,
+    /// Whether the balancer replaces dead nodes of pinned partitions too. Dropped below cluster version 13.
+    pub repairs_pinned: bool,
     /// The embedder's own, up to 16 KiB together. Keys have 1 to 249 ASCII letters, digits, `.`, `_` and `-`.
     pub settings: BTreeMap<String, String>,
     /// The embedder's own, up to 16 KiB.
@@ -91,7 +96,23 @@ pub struct TopicConfig {
 impl Default for TopicConfig {
     fn default() -> Self {
         let (settings, metadata) = Default::default();
-        Self { spread: Spread::voters(3), min_in_sync: None, settings, metadata }
+        Self {
+            spread: Spread::voters(3),
+            min_in_sync: None,
+            voters_max: None,
+            repairs_pinned: false,
+            settings,
+            metadata,
+        }
+    }
+}
+
+impl TopicConfig {
+    /// Drops what some replicas of the registry would drop in a cluster of this version.
+    pub(crate) fn restrict_to(&mut self, version: u32) {
+        if version < super::cluster_version::WITH_MOMENTS {
+            (self.voters_max, self.repairs_pinned) = (None, false);
+        }
     }
 }
 
@@ -186,6 +207,17 @@ impl TopicSpec {
         self
     }
 
+    /// Sets all of its configuration.
+    pub fn config(self, config: TopicConfig) -> Self {
+        Self { config, ..self }
+    }
+
+    /// Sets [`TopicConfig::voters_max`].
+    pub fn voters_max(mut self, voters: u8) -> Self {
+        self.config.voters_max = Some(voters);
+        self
+    }
+
     /// Sets [`TopicConfig::spread`].
     pub fn spread(mut self, spread: Spread) -> Self {
         self.config.spread = spread;
@@ -226,7 +258,7 @@ pub struct PartitionSpec {
 
 impl PartitionSpec {
     /// A partition that stays on these nodes, as many as its topic has voters. The first is its preferred leader. It has no
-    /// learners, and the balancer neither moves nor repairs it.
+    /// learners, and the balancer does not move it, but for [`TopicConfig::repairs_pinned`].
     pub fn on(index: u32, nodes: impl IntoIterator<Item = NodeId>) -> Self {
         Self { index, nodes: Some(nodes.into_iter().collect()) }
     }

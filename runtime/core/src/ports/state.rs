@@ -211,6 +211,12 @@ pub trait GroupState: State + Send {
     /// when nothing was applied since.
     fn freeze(&mut self) -> Option<StateFlush>;
 
+    /// A copy of the active buffer, between two entries, and the index that the flushes so far reach. `None` if this state
+    /// cannot make one.
+    fn unflushed(&self) -> Option<(LogIndex, StateFlush)> {
+        None
+    }
+
     /// Tells that the frozen buffer is durable: reads go to the base again.
     fn flushed(&mut self);
 }

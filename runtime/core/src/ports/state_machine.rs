@@ -32,6 +32,23 @@ pub struct ApplyContext {
     pub time_ms: u64,
 }
 
+/// A restore or a recovery of a group. Whatever clients have seen between its two entries is lost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Restore {
+    /// The last entry whose effects were kept.
+    pub kept_upto: LogIndex,
+    /// The log went on behind this index: about the time in microseconds since the Unix epoch. It rises with each restore.
+    pub resumed_after: LogIndex,
+}
+
+impl Restore {
+    /// One with these entries.
+    pub fn new(kept_upto: LogIndex, resumed_after: LogIndex) -> Self {
+        Self { kept_upto, resumed_after }
+    }
+}
+
 /// What a command answers its caller. Replicated like the state: equal on every replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Response {
@@ -158,7 +175,7 @@ pub trait StateMachine: Send + 'static {
     /// Called once on every replica, like a command, after the state was restored from a backup or its group was recovered.
     ///
     /// Writes that clients have seen may be gone. Move counters ahead here that must not repeat: `context.index` is higher than
-    /// any entry that was lost. A machine that wraps another must pass the call on.
+    /// any entry that was lost, and [`State::last_restore`] says which were kept. A machine that wraps another must pass the call on.
     ///
     /// # Errors
     /// Faults the group.
@@ -169,6 +186,13 @@ pub trait StateMachine: Send + 'static {
     ) -> Result<(), ApplyError> {
         let _ = (state, context);
         Ok(())
+    }
+
+    /// Whether the service writes this row by itself at its start, and would write it again; none by default. A restore takes a
+    /// state of up to 4,096 such rows for empty.
+    fn is_disposable_row(&self, key: &[u8]) -> bool {
+        let _ = key;
+        false
     }
 
     /// Whether the row with this key counts when replicas are compared; all do by default. Leave out rows that may differ by design.
@@ -343,6 +367,11 @@ pub trait State {
     /// The durable base cannot be read.
     fn file_lengths(&self) -> Result<BTreeMap<u64, u64>, StateError> {
         Ok(BTreeMap::new())
+    }
+
+    /// The group's last restore or recovery, from [`StateMachine::after_restore`] on. It is the same on every replica.
+    fn last_restore(&self) -> Option<Restore> {
+        None
     }
 
     /// Bytes of the longest key: 480 until every node of the cluster runs a version with long keys, and 1,960 from

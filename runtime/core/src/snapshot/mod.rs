@@ -6,8 +6,8 @@
 //! ```
 //!
 //! A snapshot is a series of chunks, read one after the other between two flushes, so that no read transaction
-//! is open in between. Rows that a flush changes after they were sent are sent again. The last chunk is
-//! read when nothing is left to send: it names the cut, the entry up to which the snapshot holds everything.
+//! is open in between. Rows that a flush changes after they were sent are sent again. The last chunk
+//! names the cut, the entry up to which the snapshot holds everything.
 //!
 //! Promise: once installed, a snapshot equals the sender's state at its cut.
 //! Not here: when a replica needs a snapshot ([`crate::raft::replica`]), and how long the log is kept for it
@@ -15,6 +15,7 @@
 
 pub mod assembly;
 pub mod files;
+mod key_set;
 pub mod pace;
 pub mod sender;
 pub mod window;

@@ -1,46 +1,78 @@
-//! Sender: what of a group's state is read next for one snapshot.
+//! Sender: what of a group's state is read next for one snapshot or backup.
 //!
 //! ```text
-//! keys:  sent ──────────────┤reached├── not sent yet
-//!          × ×   ×  changed by flushes since: sent again, then the cut
+//! first pass: all that stays unchanged ─→ next pass: what has changed during the one before ─→ …
 //! ```
 //!
-//! Promise: when a chunk with a cut leaves, the chunks before it and this one hold every row as it was at
-//! that moment, provided that each flush in between was reported.
+//! A pass may be *pinned* to one entry. It then sends files up to their ends at that entry, and keeps the old value of each unread
+//! row that a flush overwrites. So it ends, and is exact, however fast the group writes.
+//!
+//! Promise: when a pass ends with a cut, all chunks so far hold every row as it was at that entry, provided that each flush in
+//! between was reported.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::files::FileSender;
+use super::key_set::KeySet;
 use crate::ids::{GroupId, LogIndex, Term};
-use crate::ports::files::{FileEnds, piece_of};
-use crate::ports::{Chunk, KeyRange};
-use crate::ports::{StateSnapshots, StorageError};
-use crate::snapshot::files::FileSender;
+use crate::mutation::Mutation;
+use crate::ports::files::{FileEnd, FileEnds, file_of, piece_of};
+use crate::ports::{Chunk, KeyRange, StateFlush, StateSnapshots, StorageError};
 
 #[derive(Debug, Clone, Copy)]
 struct Limits {
     /// Bytes of rows in one chunk, never less than one row.
     chunk_bytes: usize,
-    /// The same for rows that are sent again. More catches up with a busier group; all of it is read while no
-    /// flush goes on.
+    /// The same for rows that are sent again. All of them are read while no flush goes on.
     changed_bytes: usize,
-    /// Most changed keys that are remembered. Beyond, those of the upper half are forgotten, and everything
-    /// from there on is read again.
+    /// Most changed keys that are remembered one by one.
     changed_keys: usize,
 }
 
 const LIMITS: Limits =
-    Limits { chunk_bytes: 1 << 20, changed_bytes: 4 << 20, changed_keys: 1 << 17 };
+    Limits { chunk_bytes: 1 << 20, changed_bytes: 4 << 20, changed_keys: 1 << 18 };
+/// Passes after which a snapshot fails. One that stays pinned is the last, or has half the size of the one before.
+const PASSES_MAX: u32 = 64;
+/// Charged for a key or a row in memory, beside a row's bytes.
+const ROW_BYTES: usize = 128;
+
+/// How far a pass is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PassState {
+    /// More chunks follow.
+    Open,
+    /// It has ended, with rows of different moments.
+    Inexact,
+    /// It has ended with the state as of this entry.
+    Cut(LogIndex, Term),
+}
 
 /// One snapshot, on the sender's side.
 #[derive(Debug)]
 pub struct SnapshotSender {
-    /// The last key that was sent in order; `None` once all were.
-    reached: Option<Bytes>,
-    changed: BTreeSet<Bytes>,
+    /// What this pass has yet to read.
+    unread: KeySet,
+    /// What flushes have changed since it began.
+    changed: KeySet,
     files: FileSender,
+    pin: Option<Pin>,
+    is_in_pass: bool,
+    passes: u32,
+    /// What this pass has read, and the one before.
+    pass_bytes: usize,
+    earlier_pass_bytes: usize,
     limits: Limits,
+}
+
+/// The entry that a pass shows.
+#[derive(Debug)]
+struct Pin {
+    entry: (LogIndex, Term),
+    /// The unread rows that differ from the durable ones.
+    rows: BTreeMap<Bytes, Option<Bytes>>,
+    bytes: usize,
 }
 
 impl Default for SnapshotSender {
@@ -52,9 +84,14 @@ impl Default for SnapshotSender {
 impl SnapshotSender {
     fn within(limits: Limits) -> Self {
         Self {
-            reached: Some(Bytes::new()),
-            changed: BTreeSet::new(),
+            unread: KeySet::all(),
+            changed: KeySet::default(),
             files: FileSender::default(),
+            pin: None,
+            is_in_pass: false,
+            passes: 0,
+            pass_bytes: 0,
+            earlier_pass_bytes: 0,
             limits,
         }
     }
@@ -64,78 +101,221 @@ impl SnapshotSender {
         Self { files: FileSender::to(received), ..Self::default() }
     }
 
-    /// A flush has made new values of `keys` durable.
-    pub fn flushed<'a>(&mut self, keys: impl Iterator<Item = &'a (impl AsRef<[u8]> + 'a)>) {
-        let reached = self.reached.as_deref();
-        let keys = keys.map(AsRef::as_ref).filter(|key| piece_of(key).is_none());
-        let keys = keys.inspect(|key| self.files.flushed(key));
-        let sent = keys.filter(|key| reached.is_none_or(|reached| *key <= reached));
-        self.changed.extend(sent.map(Bytes::copy_from_slice));
-        if self.changed.len() > self.limits.changed_keys
-            && let Some(middle) = self.changed.iter().nth(self.limits.changed_keys / 2).cloned()
-        {
-            self.changed.split_off(&middle);
-            self.reached = self.changed.last().cloned();
+    /// A flush is about to overwrite `keys`. Without this call, a pass that needs one of them loses its pin.
+    pub fn before_flush<'a>(
+        &mut self,
+        group: GroupId,
+        keys: impl Iterator<Item = &'a (impl AsRef<[u8]> + 'a)>,
+        store: &dyn StateSnapshots,
+    ) {
+        for key in keys.map(AsRef::as_ref) {
+            if self.needs_old_value(key) {
+                match store.value_of(group, key) {
+                    Ok(value) => self.keep(key, value),
+                    Err(_) => self.pin = None,
+                }
+            }
         }
     }
 
-    /// Reads the next chunk, and the moment that it shows if it is the last one. To be called between two
-    /// flushes.
+    /// A flush has made new values of `keys` durable.
+    pub fn flushed<'a>(&mut self, keys: impl Iterator<Item = &'a (impl AsRef<[u8]> + 'a)>) {
+        for key in keys.map(AsRef::as_ref).filter(|key| piece_of(key).is_none()) {
+            if self.needs_old_value(key) {
+                self.pin = None;
+            }
+            self.changed.insert(key);
+        }
+        while self.changed.single.len() > self.limits.changed_keys {
+            self.changed.coarsen();
+        }
+    }
+
+    fn needs_old_value(&self, key: &[u8]) -> bool {
+        self.pin.as_ref().is_some_and(|pin| !pin.rows.contains_key(key))
+            && piece_of(key).is_none()
+            && self.unread.contains(key)
+            && !Mutation::PinnedRowsOverwritten.is_on()
+    }
+
+    fn keep(&mut self, key: &[u8], value: Option<Bytes>) {
+        let Some(pin) = &mut self.pin else { return };
+        let key = Bytes::copy_from_slice(key);
+        pin.bytes += ROW_BYTES + row_bytes(&key, &value);
+        self.unread.single.insert(key.clone());
+        pin.rows.insert(key, value);
+    }
+
+    /// About what [`Self::free_memory`] can free.
+    pub fn memory_bytes(&self) -> usize {
+        self.changed.single.len() * ROW_BYTES + self.pin.as_ref().map_or(0, |pin| pin.bytes)
+    }
+
+    /// Frees some of its memory. More rows are read again then, or the pass loses its pin.
+    pub fn free_memory(&mut self) {
+        match self.changed.single.is_empty() {
+            true => self.pin = None,
+            false => self.changed.coarsen(),
+        }
+    }
+
+    /// Begins a pass, which takes over what an open one has not read. To be called between two flushes.
+    ///
+    /// With `unflushed`, a write buffer on top of the durable state, it is pinned to that buffer's entry. It may be read only
+    /// once that entry is durable: files come from the disk.
     ///
     /// # Errors
     /// The state cannot be read.
+    pub fn begin_pass(
+        &mut self,
+        group: GroupId,
+        unflushed: Option<&StateFlush>,
+        store: &dyn StateSnapshots,
+    ) -> Result<(), StorageError> {
+        let ends = store.files().map(|files| files.ends(group));
+        let mut ends = ends.transpose()?.unwrap_or_default();
+        self.unread.merge(std::mem::take(&mut self.changed));
+        self.pin = unflushed.map(|it| Pin {
+            entry: (it.applied, it.applied_term),
+            rows: BTreeMap::new(),
+            bytes: 0,
+        });
+        let writes = unflushed.into_iter().flat_map(|it| it.writes.iter());
+        for (key, value) in writes.filter(|(key, _)| piece_of(key).is_none()) {
+            match (file_of(key), value) {
+                (Some(file), Some(row)) => {
+                    _ = ends.insert(file, FileEnd::decode(group, file, row)?)
+                }
+                (Some(file), None) => _ = ends.remove(&file),
+                (None, _) => {}
+            }
+            self.keep(key, value.clone());
+        }
+        if self.passes == 0 || !Mutation::FileTailOmitted.is_on() {
+            self.files.begin_pass(ends);
+        }
+        self.earlier_pass_bytes = std::mem::take(&mut self.pass_bytes);
+        self.passes += 1;
+        self.is_in_pass = true;
+        Ok(())
+    }
+
+    /// Reads the next chunk of the pass that was begun. To be called between two flushes.
+    ///
+    /// # Errors
+    /// The state cannot be read.
+    pub fn next_of_pass(
+        &mut self,
+        group: GroupId,
+        store: &dyn StateSnapshots,
+    ) -> Result<(Chunk, PassState), StorageError> {
+        let mut chunk = Chunk::default();
+        if let Some(files) = store.files() {
+            let bytes_max = self.limits.chunk_bytes as u64;
+            if !self.files.add_pieces(group, files, &mut chunk.rows, bytes_max)? {
+                self.pin = None;
+            }
+        }
+        match self.unread.after.clone() {
+            Some(after) if chunk.rows.is_empty() => chunk = self.read_range(group, store, after)?,
+            None if self.files.is_done() => self.read_single(group, store, &mut chunk)?,
+            _ => {}
+        }
+        self.pass_bytes += chunk.rows.iter().map(|(key, it)| row_bytes(key, it)).sum::<usize>();
+        self.is_in_pass = !self.unread.is_empty() || !self.files.is_done();
+        if self.is_in_pass {
+            return Ok((chunk, PassState::Open));
+        }
+        let (index, term) = match self.pin.take() {
+            Some(pin) => pin.entry,
+            None if self.changed.is_empty() => store.applied(group)?,
+            None => return Ok((chunk, PassState::Inexact)),
+        };
+        Ok((chunk, PassState::Cut(index, term)))
+    }
+
+    /// Reads the next chunk of a snapshot that begins its own passes, and the entry that it shows if it is the last one. To be
+    /// called between two flushes.
+    ///
+    /// # Errors
+    /// The state cannot be read, or one pass after the other has lost its pin.
     pub fn next(
         &mut self,
         group: GroupId,
         store: &dyn StateSnapshots,
     ) -> Result<(Chunk, Option<(LogIndex, Term)>), StorageError> {
-        if let Some(files) = store.files() {
-            let rows = self.files.first_pieces(group, files, self.limits.chunk_bytes as u64)?;
-            if !rows.is_empty() {
-                return Ok((Chunk { rows, ..Chunk::default() }, None));
+        if !self.is_in_pass {
+            if self.passes >= PASSES_MAX {
+                let source = "the group replaces its data faster than it is copied".into();
+                return Err(StorageError::Io { doing: "reading a snapshot", source });
             }
+            // A pinned first pass would keep all that is written during the longest one.
+            let entry = (self.passes > 0).then(|| store.applied(group)).transpose()?;
+            let durable = entry.map(|(applied, applied_term)| StateFlush {
+                group,
+                applied,
+                applied_term,
+                writes: Default::default(),
+            });
+            self.begin_pass(group, durable.as_ref(), store)?;
         }
-        let chunk = match self.reached.take() {
-            Some(after) => self.next_in_order(group, store, after)?,
-            None => self.next_changed(group, store)?,
-        };
-        let is_last = self.reached.is_none() && self.changed.is_empty() && self.files.is_level();
-        let cut = is_last.then(|| store.applied(group)).transpose()?;
-        Ok((chunk, cut))
+        let (chunk, state) = self.next_of_pass(group, store)?;
+        // The shorter the last pass, the less log the receiver needs afterwards.
+        let gains = self.limits.changed_bytes..self.earlier_pass_bytes / 2;
+        let goes_on = gains.contains(&self.pass_bytes) && !self.changed.is_empty();
+        Ok(match state {
+            PassState::Cut(index, term) if !goes_on => (chunk, Some((index, term))),
+            _ => (chunk, None),
+        })
     }
 
-    fn next_in_order(
+    /// Leaves out the rows that will be sent later anyway. So a pass with a limited rate never chases the group's writers.
+    fn read_range(
         &mut self,
         group: GroupId,
         store: &dyn StateSnapshots,
         after: Bytes,
     ) -> Result<Chunk, StorageError> {
-        let (rows, is_end) = store.rows_after(group, &after, self.limits.chunk_bytes)?;
+        let has_all_changed = self.changed.after.as_ref().is_some_and(|from| *from <= after);
+        let (mut rows, is_end) = match self.pin.is_none() && has_all_changed {
+            true => (Vec::new(), true),
+            false => store.rows_after(group, &after, self.limits.chunk_bytes)?,
+        };
         let upto = rows.last().map(|(key, _)| key.clone()).filter(|_| !is_end);
-        self.reached.clone_from(&upto);
-        let range = KeyRange { after, upto };
+        self.unread.after.clone_from(&upto);
+        rows.retain(|(key, _)| match &self.pin {
+            Some(pin) => !pin.rows.contains_key(key),
+            None => !self.changed.contains(key),
+        });
         let rows = rows.into_iter().map(|(key, value)| (key, Some(value))).collect();
-        Ok(Chunk { range: Some(range), rows, cut: None })
+        Ok(Chunk { range: Some(KeyRange { after, upto }), rows, cut: None })
     }
 
-    fn next_changed(
+    fn read_single(
         &mut self,
         group: GroupId,
         store: &dyn StateSnapshots,
-    ) -> Result<Chunk, StorageError> {
-        let (mut rows, mut bytes) = (Vec::new(), 0);
-        if let Some(files) = store.files() {
-            rows = self.files.later_pieces(group, files, self.limits.changed_bytes as u64)?;
-        }
+        chunk: &mut Chunk,
+    ) -> Result<(), StorageError> {
+        let mut bytes = 0;
         while bytes < self.limits.changed_bytes
-            && let Some(key) = self.changed.pop_first()
+            && let Some(key) = self.unread.single.pop_first()
         {
-            let value = store.value_of(group, &key)?;
-            bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
-            rows.push((key, value));
+            let kept = self.pin.as_mut().and_then(|pin| {
+                let value = pin.rows.remove(&key)?;
+                pin.bytes -= ROW_BYTES + row_bytes(&key, &value);
+                Some(value)
+            });
+            let value = kept.map_or_else(|| store.value_of(group, &key), Ok)?;
+            bytes += row_bytes(&key, &value);
+            chunk.rows.push((key, value));
         }
-        Ok(Chunk { range: None, rows, cut: None })
+        Ok(())
     }
+}
+
+fn row_bytes(key: &Bytes, value: &Option<Bytes>) -> usize {
+    key.len() + value.as_ref().map_or(0, Bytes::len)
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ use super::Limit;
 use super::room::{SMALL_BYTES, UNREAD_MAX};
 use super::shares::Shares;
 
+const LOG_TARGET: &str = "polyraft_server::etcd::line_room";
 /// KiB of encoded messages at once, for a keyspace. A larger message takes that whole share.
 const KEYSPACE_KIB: usize = 32 << 10;
 /// Their bytes on a node without a limit on its memory.
@@ -85,6 +86,7 @@ pub(crate) fn charged(
             if let Some(connection) = connection.as_ref().filter(|it| is_slow(it) && is_wanted()) {
                 Limit::Memory.count_refusal();
                 tracing::warn!(
+                    target: LOG_TARGET,
                     bytes,
                     "closing a connection: others wait for the memory of its unread JSON message"
                 );

@@ -160,6 +160,8 @@ async fn note_in_topic(
         let lists =
             moves.iter().map(|(it, nodes)| (it.index, nodes.as_deref().unwrap_or_default()));
         replica_order::store(&mut config, lists);
+        // Kafka's tools name nodes to move a partition, not to turn its repair off.
+        config.repairs_pinned = true;
         // A rule about datacentres is the operator's to change.
         if let Some(factor) = factor.filter(|_| config.spread.voters_in.is_empty()) {
             config.spread.voters = factor;

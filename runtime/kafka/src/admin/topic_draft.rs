@@ -29,11 +29,9 @@ pub struct TopicDraft {
 
 impl TopicDraft {
     pub fn into_spec(self) -> TopicSpec {
-        let TopicConfig { spread, min_in_sync, settings, metadata, .. } = self.config;
-        let mut spec = TopicSpec::new(self.name, PARTITION_KIND).partitions(self.partitions);
-        spec = spec.spread(spread).metadata(metadata);
-        spec = min_in_sync.into_iter().fold(spec, TopicSpec::min_in_sync);
-        spec = settings.into_iter().fold(spec, |spec, (name, value)| spec.setting(name, value));
+        let spec = TopicSpec::new(self.name, PARTITION_KIND)
+            .partitions(self.partitions)
+            .config(self.config);
         self.pins.into_iter().fold(spec, |spec, (index, nodes)| spec.pin(index, nodes))
     }
 }
@@ -83,6 +81,9 @@ impl<'a> Drafter<'a> {
             return Err(Failure::new(ErrorCode::INVALID_PARTITIONS, why));
         }
         let mut config = config_of(asked, voters)?;
+        let is_default = pins.is_empty() && asked.replication_factor == DEFAULT;
+        config.voters_max = is_default.then_some(crate::cluster::DEFAULT_VOTERS);
+        config.repairs_pinned = !pins.is_empty();
         replica_order::store(&mut config, pins.iter().map(|(index, nodes)| (*index, &nodes[..])));
         self.spellings.insert(without_dots(&asked.name), asked.name.clone());
         Ok(TopicDraft { name: asked.name.clone(), partitions, config, pins })

@@ -1,4 +1,4 @@
-//! The two internal topics: created on first use, and given three voters once there are three nodes.
+//! The two internal topics: created on first use, with a voter on each node, up to five.
 
 use std::time::Duration;
 
@@ -13,6 +13,11 @@ const READY_MAX: Duration = Duration::from_secs(10);
 const ADDRESSES_MAX: Duration = Duration::from_secs(2);
 /// Between two looks at the cluster version, or for a topic.
 const REGISTRY_POLL: Duration = Duration::from_millis(50);
+
+/// Five nodes then survive the loss of two.
+const VOTERS_MAX: u8 = 5;
+/// The cluster version from which the registry gives a topic more voters as the cluster grows.
+const WITH_VOTERS_MAX: u32 = 13;
 
 struct Internal {
     name: &'static str,
@@ -76,12 +81,16 @@ impl Cluster {
         self.node.partition(&self.existing(&SHARED)?, 0)
     }
 
-    /// Gives the internal topics more voters, if the cluster has grown.
+    /// Gives the internal topics more voters, or has the registry do so from now on.
     pub(super) async fn grow(&self) -> Result<(), MetadataError> {
         for topic in [&SHARED, &GROUPS].into_iter().filter_map(|it| self.existing(it)) {
             let mut config = topic.config().clone();
-            if config.spread.voters < self.default_voters() {
-                config.spread.voters = self.default_voters();
+            if self.node.metadata().version() >= WITH_VOTERS_MAX {
+                config.voters_max.get_or_insert(config.spread.voters.max(VOTERS_MAX));
+            } else {
+                config.spread.voters = config.spread.voters.max(self.default_voters());
+            }
+            if config != *topic.config() {
                 self.node.alter_topic(topic.id(), topic.epoch(), config).await?;
             }
         }
@@ -136,7 +145,7 @@ impl Cluster {
             }
             let spec = TopicSpec::new(internal.name, internal.kind).partitions(internal.partitions);
             // A committed offset must not be beyond the end of its restored partition.
-            let spec = spec.setting(polyraft::backup::FIRST_SETTING, "true");
+            let spec = spec.setting(polyraft::backup::FIRST_SETTING, "true").voters_max(VOTERS_MAX);
             match self.node.create_topic(spec.voters(self.default_voters())).await {
                 Ok(_) | Err(MetadataError::TopicExists(_)) => {}
                 Err(error) => return Err(Unavailable::of(error)),

@@ -123,6 +123,11 @@ impl StateMachine for ClusterMachine {
         }
     }
 
+    /// All but the users.
+    fn is_disposable_row(&self, key: &[u8]) -> bool {
+        !key.starts_with(b"u")
+    }
+
     fn query(&self, state: &dyn State, known: &[u8]) -> Result<Bytes, ApplyError> {
         Ok(rows(state, number(known))?.encode_to_vec().into())
     }

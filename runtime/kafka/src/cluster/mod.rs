@@ -41,6 +41,9 @@ pub const GROUPS_KIND: &str = "kafka-groups";
 pub const CLUSTER_KIND: &str = "kafka-cluster";
 /// The cluster version from which every node has this service.
 pub const CLUSTER_VERSION: u32 = 10;
+/// Of a topic that is created without a number, once the cluster has as many nodes.
+pub const DEFAULT_VOTERS: u8 = 3;
+
 /// How long a request waits for a quorum before it uses this node's copy of the registry.
 const CONFIRM_MAX: Duration = Duration::from_millis(500);
 /// For how long settings and members are described from that copy.
@@ -213,7 +216,7 @@ impl Cluster {
 
     /// Voters of a topic that is created without a number: three, or all nodes.
     pub fn default_voters(&self) -> u8 {
-        self.members().len().clamp(1, 3) as u8
+        self.members().len().clamp(1, DEFAULT_VOTERS.into()) as u8
     }
 
     /// Says in this broker's row whether its disk takes records. Nodes of release 0.1.2 learn it only from there.

@@ -116,14 +116,15 @@ impl Tally {
     }
 
     async fn lag_of(&self, committed: PartitionOffset, cluster: &Cluster) -> Option<u64> {
-        let offset = u64::try_from(committed.offset.offset).ok()?;
+        let offset = Some(committed.offset.offset).filter(|offset| *offset >= 0)?;
         let registry = cluster.node.metadata();
         let topic = registry.topic_by_id(TopicId::new(committed.partition.topic()))?;
         if self.subscribed.as_ref().is_some_and(|topics| !topics.contains(topic.name())) {
             return None;
         }
         let group = cluster.node.partition(topic, committed.partition.index)?;
-        let bounds = Partition::new(group.with_deadline(ANSWER_MAX)).stale_bounds().await.ok()?;
-        u64::try_from(bounds.end).ok()?.checked_sub(offset)
+        let records =
+            Partition::new(group.with_deadline(ANSWER_MAX)).stale_count(offset).await.ok()?;
+        u64::try_from(records).ok()
     }
 }

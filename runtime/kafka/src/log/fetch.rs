@@ -54,6 +54,8 @@ struct Unread {
     bytes_max: usize,
     /// Of its tail.
     known: Answer,
+    /// See [`Answer::is_end`].
+    skips_lost: bool,
 }
 
 /// A response, and the memory that it holds.
@@ -123,6 +125,7 @@ impl Logs {
                         unread.extend(look_up(
                             replica,
                             asked,
+                            self.skips_lost(),
                             waiter,
                             (topic_at, partition_at),
                             &mut answer,
@@ -216,6 +219,7 @@ fn fail(answer: &mut PartitionData, error: ErrorCode) {
 fn look_up(
     replica: Replica,
     asked: &FetchPartition,
+    skips_lost: bool,
     waiter: Option<&Arc<Waiter>>,
     at: (usize, usize),
     answer: &mut PartitionData,
@@ -223,8 +227,15 @@ fn look_up(
     let (offset, known) = (asked.fetch_offset, replica.tail.locate(asked.fetch_offset, waiter));
     set_bounds(answer, known);
     let bytes_max = (asked.partition_max_bytes.max(0) as usize).min(PARTITION_BYTES_MAX);
-    let has_more = offset != known.end && answer.preferred_read_replica == -1;
-    has_more.then_some(Unread { at, partition: replica.partition, offset, bytes_max, known })
+    let has_more = !known.is_end(offset, skips_lost) && answer.preferred_read_replica == -1;
+    has_more.then_some(Unread {
+        at,
+        partition: replica.partition,
+        offset,
+        bytes_max,
+        known,
+        skips_lost,
+    })
 }
 
 /// For a segment in which a read has met damage.
@@ -246,8 +257,10 @@ impl Unread {
         bytes_max: usize,
         at_least_one: bool,
     ) -> Result<(Answer, Bytes), ErrorCode> {
-        let Self { partition, offset, mut known, .. } = self;
-        let is_within = |known: &Answer| (known.start..=known.end).contains(&offset);
+        let Self { partition, offset, mut known, skips_lost, .. } = self;
+        let is_within = |known: &Answer| {
+            (known.start..known.end).contains(&offset) || known.is_end(offset, skips_lost)
+        };
         let query = Query { offset: Some(offset), ..Query::default() };
         let has_room = bytes_max > 0 || at_least_one;
         if is_within(&known) && known.place.is_none() && has_room {

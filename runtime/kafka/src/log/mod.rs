@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use polyraft::{GroupStatus, ProposeError, ReadError, Registry, Role, Topic};
 use polyraft_service::memory;
+use polyraft_service::mutation::Mutation;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
@@ -57,6 +58,12 @@ impl Logs {
         let [fetch_memory, produce_memory] = [fetch::MEMORY_BYTES, produce::MEMORY_BYTES]
             .map(|bytes_max| Arc::new(Semaphore::new(memory::part(&cluster.node, 16, bytes_max))));
         Arc::new(Self { cluster, tails, inflation: Inflation::new(), fetch_memory, produce_memory })
+    }
+
+    /// Whether offsets jump after a restore or a recovery.
+    fn skips_lost(&self) -> bool {
+        self.cluster.node.cluster_version() >= crate::partition::AppendMode::WITH_JUMPS
+            && !Mutation::LostOffsetsReused.is_on()
     }
 
     /// `known_epoch` is the client's leader epoch, or negative.

@@ -189,7 +189,7 @@ impl Logs {
         };
         let (roll, handle) = (self.roll(&target.settings, &tail)?, target.handle(group));
         let indexes_blocks = self.cluster.node.cluster_version() >= AppendMode::WITH_BLOCKS;
-        let mode = AppendMode { may_be_first, indexes_blocks };
+        let mode = AppendMode { may_be_first, indexes_blocks, skips_lost: self.skips_lost() };
         let submit = |batch: &[u8]| open.submit(&handle, roll.append(batch, mode));
         let is_log_time = target.settings.log_append_time;
         let applied = match is_log_time {

@@ -22,6 +22,7 @@ const TRIM: u8 = 2;
 /// Bits that are added to [`APPEND`].
 const MAY_BE_FIRST: u8 = 2;
 const INDEXES_BLOCKS: u8 = 4;
+const SKIPS_LOST: u8 = 8;
 /// A segment has at most this part of what retention keeps, since retention removes whole segments.
 const SEGMENTS_KEPT: u64 = 8;
 /// Retention makes no segment smaller or younger than this.
@@ -45,6 +46,8 @@ pub struct AppendMode {
     pub may_be_first: bool,
     /// The index has the first batch of each block, so that no batch is found only through a block before its own.
     pub indexes_blocks: bool,
+    /// The batch gets no offset that a restore or a recovery may have lost.
+    pub skips_lost: bool,
 }
 
 /// When a new segment begins.
@@ -88,15 +91,21 @@ pub struct Outcome {
 impl AppendMode {
     /// The cluster version that `indexes_blocks` needs.
     pub const WITH_BLOCKS: u32 = 12;
+    /// The same for `skips_lost`.
+    pub const WITH_JUMPS: u32 = 13;
 
     fn encode(self) -> u8 {
         let bit = |is_set, bit| if is_set { bit } else { 0 };
-        APPEND | bit(self.may_be_first, MAY_BE_FIRST) | bit(self.indexes_blocks, INDEXES_BLOCKS)
+        APPEND
+            | bit(self.may_be_first, MAY_BE_FIRST)
+            | bit(self.indexes_blocks, INDEXES_BLOCKS)
+            | bit(self.skips_lost, SKIPS_LOST)
     }
 
     fn decode(kind: u8) -> Option<Self> {
         let (may_be_first, indexes_blocks) = (kind & MAY_BE_FIRST != 0, kind & INDEXES_BLOCKS != 0);
-        Some(Self { may_be_first, indexes_blocks }).filter(|mode| mode.encode() == kind)
+        Some(Self { may_be_first, indexes_blocks, skips_lost: kind & SKIPS_LOST != 0 })
+            .filter(|mode| mode.encode() == kind)
     }
 }
 
@@ -124,7 +133,8 @@ impl Roll {
 impl Trim {
     /// What a topic's retention removes at this time.
     pub fn of(settings: &TopicSettings, now_ms: u64) -> Self {
-        let before_ms = settings.retention_ms.map_or(0, |kept| now_ms.saturating_sub(kept));
+        let retention_ms = settings.retention_ms.filter(|_| now_ms >= settings.held_until_ms);
+        let before_ms = retention_ms.map_or(0, |kept| now_ms.saturating_sub(kept));
         Self { offset: 0, before_ms, bytes_kept: settings.retention_bytes }
     }
 

@@ -22,6 +22,9 @@ pub struct Query {
     /// Asks for the largest timestamp.
     #[prost(bool, tag = "4")]
     pub max_timestamp: bool,
+    /// Asks how many records there are from this offset on. Release 0.1.2 ignores it.
+    #[prost(sint64, optional, tag = "5")]
+    pub counted_from: Option<i64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -43,6 +46,18 @@ pub struct Answer {
     pub epoch_after_start: i64,
     #[prost(sint64, optional, tag = "7")]
     pub max_timestamp: Option<i64>,
+    /// Offsets from `end` up to here may have been lost. The next record comes behind them.
+    #[prost(int64, tag = "8")]
+    pub lost_until: i64,
+    #[prost(int64, optional, tag = "9")]
+    pub records: Option<i64>,
+}
+
+impl Answer {
+    /// Whether a consumer at `offset` has read everything. If offsets jump, one that has read lost records has too.
+    pub fn is_end(&self, offset: i64, skips_lost: bool) -> bool {
+        offset == self.end || skips_lost && (self.end..=self.lost_until).contains(&offset)
+    }
 }
 
 /// Where a read begins: at a batch, and less than an index interval before the one that is wanted.
@@ -78,6 +93,10 @@ impl Index<'_> {
                 answer.epoch_after = Some(epoch as i32);
                 answer.epoch_after_start = row.start.max(self.head.start);
             }
+        }
+        if let Some(from) = query.counted_from.map(|from| from.max(self.head.start)) {
+            answer.records =
+                Some(self.segments_from(from).map(|it| it.end - it.base.max(from)).sum());
         }
         if query.max_timestamp {
             answer.max_timestamp =

@@ -1,6 +1,6 @@
 //! The state machine of a partition: it gives batches their offsets, and removes old segments.
 //!
-//! Promise: offsets have no gaps, and a batch gets all of its offsets or none. Replicas have identical files: segments roll by
+//! Promise: a batch gets all of its offsets or none, and only a restore or a recovery leaves a gap. Replicas have identical files: segments roll by
 //! the log's time.
 //! Not here: checking a batch (`records`), and the queries (`index`).
 
@@ -13,7 +13,7 @@ use polyraft::{ApplyContext, ApplyError, Response, State, StateMachine};
 use prost::Message;
 
 use super::commands::{Append, AppendMode, Command, Outcome, Roll, Trim};
-use super::index::Index;
+use super::index::{Answer, Index};
 use super::producers::{self, Verdict};
 use super::rows::{
     self, EPOCHS, EpochRow, HEAD, Head, INDEX, INDEX_INTERVAL_BYTES, IndexRow, SEGMENTS, Segment,
@@ -32,12 +32,15 @@ pub struct PartitionMachine {
     closed: VecDeque<Segment>,
     /// Of all segments.
     bytes: u64,
+    /// Offsets below this may have been given to records that are lost. It is the index at which the group went on: that is
+    /// the time in microseconds, and a partition takes fewer records than that.
+    lost_until: i64,
     tail: Arc<Tail>,
 }
 
 impl PartitionMachine {
     pub fn new(tail: Arc<Tail>) -> Self {
-        Self { head: Head::default(), closed: VecDeque::new(), bytes: 0, tail }
+        Self { head: Head::default(), closed: VecDeque::new(), bytes: 0, lost_until: 0, tail }
     }
 
     fn summary(&self) -> Summary {
@@ -45,6 +48,7 @@ impl PartitionMachine {
         Summary {
             start: self.head.start,
             end: self.head.end,
+            lost_until: self.lost_until,
             bytes: self.bytes,
             oldest,
             active: self.head.active,
@@ -57,10 +61,16 @@ impl PartitionMachine {
         let (Head { start, end, active, .. }, closed) = (&self.head, &self.closed);
         debug_assert!(start <= end, "the log begins at {start}, behind its end {end}");
         debug_assert!(active.is_none_or(|it| it.end == *end), "{active:?} does not end at {end}");
-        let last = closed.back().map(|it| it.end);
-        debug_assert!(last.is_none() || last == active.map(|it| it.base), "a gap at {last:?}");
+        // A gap ends where the group went on after a restore.
+        let follows = |end: i64, base: i64| base <= end.max(self.lost_until);
+        let (last, base) = (closed.back().map(|it| it.end), active.map(|it| it.base));
+        debug_assert!(last <= base, "the segment that ends at {last:?} overlaps the next");
+        debug_assert!(
+            last.zip(base).is_none_or(|(last, base)| follows(last, base)),
+            "a gap at {last:?}"
+        );
         let first = closed.front().or(active.as_ref()).map_or(*end, |it| it.base);
-        debug_assert!(first <= *start, "offsets from {start} to {first} have no segment");
+        debug_assert!(follows(*start, first), "offsets from {start} to {first} have no segment");
     }
 
     fn append(
@@ -71,14 +81,16 @@ impl PartitionMachine {
     ) -> Result<Outcome, ApplyError> {
         let accepted =
             |start, base_offset, timestamp| Outcome { error: 0, start, base_offset, timestamp };
-        match producers::admit(state, &mut self.head, (&header, mode.may_be_first), at.time_ms)? {
-            Verdict::Append => {}
+        let base = self.head.end.max(if mode.skips_lost { self.lost_until } else { 0 });
+        let mut next = Head { end: base, ..self.head };
+        match producers::admit(state, &mut next, (&header, mode.may_be_first), at.time_ms)? {
+            Verdict::Append => self.head = next,
             Verdict::Duplicate(it) => {
                 return Ok(accepted(self.head.start, it.base_offset, it.timestamp));
             }
             Verdict::Refuse(error) => return Ok(refusal(error)),
         }
-        let (base, epoch) = (self.head.end, leader_epoch(at.term));
+        let epoch = leader_epoch(at.term);
         debug_assert!(epoch >= self.head.epoch, "the leader epoch falls to {epoch}");
         if std::mem::replace(&mut self.head.epoch, epoch) != epoch {
             EPOCHS.put(state, epoch.into(), &EpochRow { start: base })?;
@@ -118,7 +130,8 @@ impl PartitionMachine {
         if let Some(active) = self.head.active {
             let is_due = active.bytes + bytes > roll.bytes
                 || now_ms.saturating_sub(active.created_ms) > roll.ms;
-            if !is_due || !self.summary().can_roll {
+            // A segment has no gap.
+            if active.end == self.head.end && (!is_due || !self.summary().can_roll) {
                 return Ok(active);
             }
             SEGMENTS.put(state, active.base, &active)?;
@@ -187,7 +200,8 @@ fn refusal(error: ErrorCode) -> Outcome {
 impl StateMachine for PartitionMachine {
     fn open(&mut self, state: &dyn State) -> Result<(), ApplyError> {
         self.head = rows::decode(&state.get(HEAD)?.unwrap_or_default())?;
-        let closed = SEGMENTS.first(state, 0..i64::MAX, SEGMENTS_MAX)?;
+        let closed = SEGMENTS.first(state, 0..i64::MAX, 2 * SEGMENTS_MAX)?;
+        self.lost_until = state.last_restore().map_or(0, |it| it.resumed_after.get() as i64);
         self.closed = closed.into_iter().map(|(_, segment)| segment).collect();
         self.bytes = self.closed.iter().chain(&self.head.active).map(|it| it.bytes).sum();
         self.tail.reset(self.summary());
@@ -209,9 +223,16 @@ impl StateMachine for PartitionMachine {
         Ok(if outcome.error == 0 { Response::Accepted(body) } else { Response::Rejected(body) })
     }
 
+    fn after_restore(&mut self, _: &mut dyn State, at: &ApplyContext) -> Result<(), ApplyError> {
+        self.lost_until = at.index.prev().get() as i64;
+        self.tail.reset(self.summary());
+        Ok(())
+    }
+
     fn query(&self, state: &dyn State, query: &[u8]) -> Result<Bytes, ApplyError> {
         let index = Index { state, head: &self.head, closed: &self.closed };
-        Ok(index.answer(rows::decode(query)?)?.encode_to_vec().into())
+        let answer = Answer { lost_until: self.lost_until, ..index.answer(rows::decode(query)?)? };
+        Ok(answer.encode_to_vec().into())
     }
 
     fn state_bytes(&self) -> Option<u64> {

@@ -35,13 +35,6 @@ pub struct Partition {
     pub group: GroupHandle,
 }
 
-/// The offsets that can be read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Bounds {
-    pub start: i64,
-    pub end: i64,
-}
-
 /// The whole batches at the front of `data`, with their positions in it.
 pub fn batches(data: &[u8]) -> impl Iterator<Item = (usize, BatchHeader)> {
     headers(data).take_while(|(at, header)| at + header.bytes <= data.len())
@@ -65,10 +58,11 @@ impl Partition {
         Self { group }
     }
 
-    /// As this node's replica has them, or else the nearest.
-    pub async fn stale_bounds(&self) -> Result<Bounds, ReadError> {
-        let Answer { start, end, .. } = self.ask_stale(Query::default()).await?;
-        Ok(Bounds { start, end })
+    /// The records from `offset` on, as this node's replica has them, or else the nearest.
+    pub async fn stale_count(&self, offset: i64) -> Result<i64, ReadError> {
+        let answer =
+            self.ask_stale(Query { counted_from: Some(offset), ..Query::default() }).await?;
+        Ok(answer.records.unwrap_or(answer.end - offset))
     }
 
     /// The answer reflects every append that was acknowledged before the call.

@@ -51,6 +51,8 @@ pub struct AppendTime {
 pub struct Summary {
     pub start: i64,
     pub end: i64,
+    /// See [`Answer::lost_until`].
+    pub lost_until: i64,
     /// Of all segments.
     pub bytes: u64,
     pub oldest: Option<Segment>,
@@ -131,7 +133,8 @@ impl Tail {
         let place = summary.active.zip(batch);
         let place =
             place.map(|(segment, &(_, position))| Place { segment, position, is_exact: true });
-        Answer { start: summary.start, end: summary.end, place, ..Answer::default() }
+        let Summary { start, end, lost_until, .. } = *summary;
+        Answer { start, end, lost_until, place, ..Answer::default() }
     }
 
     pub(super) fn appended(&self, summary: Summary, base_offset: i64, position: u64) {

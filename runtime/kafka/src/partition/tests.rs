@@ -10,7 +10,8 @@ use crate::records::testing::{Producer, batch};
 
 const DAY_MS: u64 = 86_400_000;
 const NEVER: Roll = Roll { bytes: u64::MAX, ms: u64::MAX };
-const RELEASED: AppendMode = AppendMode { may_be_first: false, indexes_blocks: false };
+const RELEASED: AppendMode =
+    AppendMode { may_be_first: false, indexes_blocks: false, skips_lost: false };
 const OUT_OF_ORDER: Result<i64, ErrorCode> = Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER);
 
 struct Log {
@@ -181,7 +182,7 @@ fn the_stored_form_does_not_change() {
     );
     let kinds =
         [(true, false), (false, true), (true, true)].map(|(may_be_first, indexes_blocks)| {
-            NEVER.append(b"", AppendMode { may_be_first, indexes_blocks })[0]
+            NEVER.append(b"", AppendMode { may_be_first, indexes_blocks, ..RELEASED })[0]
         });
     assert_eq!(kinds, [3, 5, 7]);
     assert_eq!(
@@ -221,5 +222,36 @@ proptest! {
             prop_assert_eq!(place.is_some(), first.is_some());
             prop_assert!(place.zip(first).is_none_or(|(place, first)| has(place, first as i64)), "time {}", time);
         }
+    }
+}
+
+/// Goal: a consumer whose position was lost gets every later record.
+#[test]
+fn offsets_jump_over_those_that_a_restore_may_have_lost() {
+    let mut log = Log::new();
+    let produce = |log: &mut Log, sequence| {
+        let batch = batch(Some((7, 0, sequence)), &[(1, &b"x"[..]); 10]);
+        log.apply(&NEVER.append(&batch, AppendMode { skips_lost: true, ..RELEASED }))
+            .map(|it| it.base_offset)
+    };
+    assert_eq!(produce(&mut log, 0), Ok(0));
+    let (group, index, term) = (GroupId::new(1), LogIndex::new(5_001), Term::new(1));
+    let at = ApplyContext { group, index, term, sub_index: 0, time_ms: log.time_ms };
+    log.machine.after_restore(&mut log.state, &at).unwrap();
+    assert_eq!(produce(&mut log, 50), OUT_OF_ORDER);
+    assert_eq!(
+        log.ask(Query::default()).end,
+        10,
+        "a reader reaches the end until there is a new record"
+    );
+    assert_eq!(
+        [10, 10, 20].map(|sequence| produce(&mut log, sequence)),
+        [Ok(5_000), Ok(5_000), Ok(5_010)]
+    );
+    for trim in [0, 10] {
+        log.apply(&Trim { offset: trim, ..Trim::default() }.command()).unwrap();
+        let found = log.ask(Query { offset: Some(50), counted_from: Some(4), ..Query::default() });
+        assert_eq!((found.start, found.place.unwrap().segment.base), (trim, 5_000));
+        assert_eq!(found.records, Some(if trim == 0 { 26 } else { 20 }));
     }
 }

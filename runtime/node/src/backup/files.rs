@@ -1,33 +1,35 @@
-//! The files of one backup: written durably, and read with every checksum. All of it blocks.
+//! The calls to the file system that all parts of a backup share. All of it blocks.
 
+use std::cell::Cell;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use bytes::Bytes;
 use polyraft_core::cluster::registry::{Registry, codec};
-use polyraft_core::maintenance::PART_BYTES_MAX;
-use polyraft_core::maintenance::frames::Decoder;
 
-use super::{Backup, BackupError, SavedGroup};
+use super::{Backup, BackupError};
 
 pub(super) const REGISTRY_FILE: &str = "registry";
 /// Between two syncs of a file. A large one would delay the syncs of a log on the same disk.
-const SYNC_BYTES: u64 = 2 << 20;
+pub(super) const SYNC_BYTES: u64 = 2 << 20;
 
 pub(super) fn failed(path: &Path) -> impl Fn(io::Error) -> BackupError + '_ {
     |source| BackupError::Io { path: path.into(), source }
 }
 
-pub(super) fn path_of(dir: &Path, group: u64) -> PathBuf {
-    dir.join(format!("{group}.chunks"))
+thread_local! {
+    /// Set by the simulator, whose runs must repeat.
+    pub(super) static BLOCKS_IN_PLACE: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Runs `job` where blocking is allowed.
 pub(super) async fn blocking<T: Send + 'static>(
     job: impl FnOnce() -> Result<T, BackupError> + Send + 'static,
 ) -> Result<T, BackupError> {
+    if BLOCKS_IN_PLACE.get() {
+        return job();
+    }
     let ended = |error: tokio::task::JoinError| BackupError::Options(error.to_string());
     tokio::task::spawn_blocking(job).await.map_err(ended)?
 }
@@ -38,82 +40,36 @@ pub(super) fn create(path: &Path) -> Result<File, BackupError> {
     File::options().write(true).create_new(true).mode(0o600).open(path).map_err(failed(path))
 }
 
-/// Writes a file durably. Returns its length and its checksum.
-pub(super) fn write(
-    path: &Path,
-    parts: impl Iterator<Item = Bytes>,
-) -> Result<(u64, u32), BackupError> {
-    let (mut file, mut bytes, mut synced, mut crc) = (create(path)?, 0, 0, 0);
-    for part in parts {
-        file.write_all(&part).map_err(failed(path))?;
-        (bytes, crc) = (bytes + part.len() as u64, crc32c::crc32c_append(crc, &part));
-        if bytes >= synced + SYNC_BYTES {
-            file.sync_data().map_err(failed(path))?;
-            synced = bytes;
-        }
-    }
-    file.sync_all().map_err(failed(path)).map(|()| (bytes, crc))
+/// Writes a file durably.
+pub(super) fn write(path: &Path, bytes: &[u8]) -> Result<(), BackupError> {
+    create(path)?.write_all(bytes).map_err(failed(path))?;
+    sync(path)
 }
 
-fn damaged(path: &Path, what: impl Into<String>) -> BackupError {
+/// Makes a file or a folder durable.
+pub(super) fn sync(path: &Path) -> Result<(), BackupError> {
+    File::open(path).and_then(|file| file.sync_all()).map_err(failed(path))
+}
+
+/// Takes over a file of an earlier backup: as a link, or else as a copy.
+pub(super) fn link(from: &Path, to: &Path) -> Result<(), BackupError> {
+    if from == to {
+        return Ok(());
+    }
+    let _ = fs::remove_file(to);
+    let copy = |_| fs::copy(from, to).and_then(|_| File::open(to)?.sync_all());
+    fs::hard_link(from, to).or_else(copy).map_err(failed(to))
+}
+
+pub(super) fn damaged(path: &Path, what: impl Into<String>) -> BackupError {
     BackupError::Damaged { path: path.into(), what: what.into() }
 }
 
-fn open(path: &Path) -> Result<File, BackupError> {
+pub(super) fn open(path: &Path) -> Result<File, BackupError> {
     File::open(path).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => damaged(path, "it is missing"),
         _ => failed(path)(error),
     })
-}
-
-/// Hands a group's file to `visit` in parts, until that returns false. The last part follows only a checksum that matches.
-pub(super) fn read(
-    dir: &Path,
-    group: &SavedGroup,
-    mut visit: impl FnMut(Bytes) -> Result<bool, BackupError>,
-) -> Result<(), BackupError> {
-    let (path, title) = (path_of(dir, group.group), &group.title);
-    let mut file = open(&path)?;
-    let bytes = file.metadata().map_err(failed(&path))?.len();
-    if bytes != group.bytes {
-        return Err(damaged(
-            &path,
-            format!("it has {bytes} bytes of {title:?}, not {}", group.bytes),
-        ));
-    }
-    let (mut left, mut crc) = (bytes, 0);
-    while left > 0 {
-        let mut part = vec![0; left.min(PART_BYTES_MAX as u64) as usize];
-        file.read_exact(&mut part).map_err(failed(&path))?;
-        (left, crc) = (left - part.len() as u64, crc32c::crc32c_append(crc, &part));
-        if left == 0 && crc != group.crc32c {
-            return Err(damaged(
-                &path,
-                format!("the data of {title:?} does not match its checksum"),
-            ));
-        }
-        if !visit(part.into())? {
-            break;
-        }
-    }
-    Ok(())
-}
-
-/// Checks a group's file, and each of its chunks.
-pub(super) fn check(dir: &Path, group: &SavedGroup) -> Result<(), BackupError> {
-    let (mut decoder, mut cut, path) = (Decoder::default(), None, path_of(dir, group.group));
-    let broken = |error| damaged(&path, format!("a chunk of {:?}: {error}", group.title));
-    read(dir, group, |part| {
-        decoder.push(&part);
-        while let Some(chunk) = decoder.take().map_err(broken)? {
-            cut = chunk.cut.map(|cut| (cut.applied.get(), cut.term.get()));
-        }
-        Ok(true)
-    })?;
-    match decoder.is_empty() && cut == Some((group.index, group.term)) {
-        true => Ok(()),
-        false => Err(damaged(&path, format!("it does not end with entry {}", group.index))),
-    }
 }
 
 /// The registry of a backup; an empty one if its cluster had none.

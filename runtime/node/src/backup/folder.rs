@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! DIR/lock
-//! DIR/20261229T030000Z/   manifest.json, registry, ID.chunks …
-//! DIR/unfinished/         the same without a manifest; `progress` has a line for each group that is done
+//! DIR/20261229T030000Z/   manifest.json, registry, the groups' files
+//! DIR/unfinished/         the same without a manifest; `progress` has a line for each pass that is done
 //! ```
 //!
 //! Promise: a subfolder gets its name only once all of it is durable, and is never changed afterwards.
@@ -19,7 +19,8 @@ use bytes::Bytes;
 use polyraft_core::cluster::registry::Registry;
 use rustix::fs::FlockOperation::{NonBlockingLockExclusive, Unlock};
 
-use super::files::{self, REGISTRY_FILE, failed};
+use super::files::{self, REGISTRY_FILE, failed, sync};
+use super::group_files::{chunks_path, part_path};
 use super::{Backup, BackupError, Manifest, SavedGroup, manifest};
 
 const UNFINISHED: &str = "unfinished";
@@ -27,7 +28,7 @@ const PROGRESS_FILE: &str = "progress";
 /// An interrupted backup that began earlier is not continued.
 const RESUMED_WITHIN_MS: u64 = 12 * 60 * 60 * 1_000;
 
-fn unfit(dir: &Path, why: impl Into<String>) -> BackupError {
+pub(super) fn unfit(dir: &Path, why: impl Into<String>) -> BackupError {
     BackupError::Unfit { dir: dir.into(), why: why.into() }
 }
 
@@ -37,7 +38,7 @@ fn name_at(time_ms: u64) -> String {
 }
 
 /// The backups in `dir`, the newest first.
-fn backups(dir: &Path) -> Result<Vec<PathBuf>, BackupError> {
+pub(super) fn backups(dir: &Path) -> Result<Vec<PathBuf>, BackupError> {
     let is_time =
         |name: &str| name.replace(|c: char| c.is_ascii_digit(), "0") == "00000000T000000Z";
     let mut all = Vec::new();
@@ -49,14 +50,14 @@ fn backups(dir: &Path) -> Result<Vec<PathBuf>, BackupError> {
     Ok(all)
 }
 
-fn read(dir: PathBuf) -> Result<Backup, BackupError> {
+pub(super) fn read(dir: PathBuf) -> Result<Backup, BackupError> {
     if !dir.join(manifest::FILE).exists() {
         return Err(unfit(
             &dir,
             format!("this backup is incomplete: it has no {}", manifest::FILE),
         ));
     }
-    Ok(Backup { manifest: Manifest::read(&dir)?, dir })
+    Ok(Backup::new(Manifest::read(&dir)?, dir))
 }
 
 /// The backup in `dir`; or of those below it, the newest that is `wanted`, else the newest. A damaged one is never passed over.
@@ -80,9 +81,8 @@ pub(super) fn find(dir: &Path, wanted: impl Fn(&Manifest) -> bool) -> Result<Bac
 
 /// A backup that is being taken. Nobody else writes to its folder.
 pub(super) struct Unfinished {
-    above: PathBuf,
+    pub above: PathBuf,
     pub dir: PathBuf,
-    pub began_ms: u64,
     /// What an interrupted run has saved, by id.
     pub resumed: BTreeMap<u64, SavedGroup>,
     /// Each group's newest file in the latest backups, and its folder.
@@ -125,7 +125,7 @@ impl Unfinished {
             resumed(&dir, cluster, now_ms).unwrap_or((now_ms, BTreeMap::new()));
         folders.create(&dir).map_err(failed(&dir))?;
         let progress = files::create(&dir.join(PROGRESS_FILE))?;
-        let this = Self { above: above.into(), dir, began_ms, resumed, earlier, progress, lock };
+        let this = Self { above: above.into(), dir, resumed, earlier, progress, lock };
         this.note(&(cluster, began_ms))?;
         this.resumed.values().try_for_each(|group| this.note(group))?;
         Ok(this)
@@ -137,27 +137,24 @@ impl Unfinished {
         (&self.progress).write_all(line.as_bytes()).map_err(failed(&self.dir))
     }
 
-    /// Takes over a group's file from an earlier backup: as a link, or else as a copy.
-    pub fn link(&self, from: &Path, group: u64) -> Result<(), BackupError> {
-        let (from, to) = (files::path_of(from, group), files::path_of(&self.dir, group));
-        let _ = fs::remove_file(&to);
-        let copy = |_| fs::copy(&from, &to).and_then(|_| File::open(&to)?.sync_all());
-        fs::hard_link(&from, &to).or_else(copy).map_err(failed(&to))
-    }
-
     /// Writes registry and manifest, and gives the folder its name.
     pub fn finish(&self, mut manifest: Manifest, registry: Bytes) -> Result<Backup, BackupError> {
-        let kept: BTreeSet<_> =
-            manifest.groups.iter().map(|it| files::path_of(&self.dir, it.group)).collect();
+        let mut kept = BTreeSet::new();
+        for saved in &manifest.groups {
+            kept.insert(chunks_path(&self.dir, saved.group));
+            kept.extend(saved.parts().map(|part| part_path(&self.dir, saved.group, &part)));
+        }
         for entry in fs::read_dir(&self.dir).map_err(failed(&self.dir))?.flatten() {
             let path = entry.path();
-            if path.extension().is_some_and(|it| it == "chunks") && !kept.contains(&path) {
+            if path.extension().is_some_and(|it| it == "chunks" || it == "part")
+                && !kept.contains(&path)
+            {
                 fs::remove_file(&path).map_err(failed(&path))?;
             }
         }
-        manifest.registry_crc32c =
-            files::write(&self.dir.join(REGISTRY_FILE), [registry].into_iter())?.1;
-        files::write(&self.dir.join(manifest::FILE), [manifest.encode().into()].into_iter())?;
+        manifest.registry_crc32c = crc32c::crc32c(&registry);
+        files::write(&self.dir.join(REGISTRY_FILE), &registry)?;
+        files::write(&self.dir.join(manifest::FILE), &manifest.encode())?;
         fs::remove_file(self.dir.join(PROGRESS_FILE)).map_err(failed(&self.dir))?;
         sync(&self.dir)?;
         // Behind the newest, if that has a name of the next minute.
@@ -166,29 +163,8 @@ impl Unfinished {
         let mut later = names.skip(taken.map_or(0, |(at, _)| at));
         let dir = later.find(|dir| !dir.exists()).expect("numbers do not end");
         fs::rename(&self.dir, &dir).map_err(failed(&dir))?;
-        sync(&self.above).map(|()| Backup { dir, manifest })
+        sync(&self.above).map(|()| Backup::new(manifest, dir))
     }
-
-    /// Deletes what is older than the newest `keep` complete backups, but never `own`, whatever the clock says.
-    pub fn prune(&self, own: &Path, keep: usize) -> Result<(), BackupError> {
-        let (mut complete, deleted) = (1, self.above.join(".polyraft-deleting"));
-        for dir in backups(&self.above)?.into_iter().filter(|dir| dir != own) {
-            if complete < keep {
-                complete += usize::from(Manifest::read(&dir).is_ok_and(|it| it.is_complete()));
-                continue;
-            }
-            // Half of a backup must not look like one.
-            let _ = fs::remove_dir_all(&deleted);
-            fs::rename(&dir, &deleted)
-                .and_then(|()| fs::remove_dir_all(&deleted))
-                .map_err(failed(&dir))?;
-        }
-        Ok(())
-    }
-}
-
-fn sync(dir: &Path) -> Result<(), BackupError> {
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed(dir))
 }
 
 /// A cluster that was bootstrapped anew must not hide or delete the backups that it is to be restored from.
@@ -222,7 +198,8 @@ fn earlier(
     cluster: &str,
 ) -> Result<BTreeMap<u64, (PathBuf, SavedGroup)>, BackupError> {
     let mut groups = BTreeMap::new();
-    for Backup { dir, manifest } in backups(above)?.into_iter().filter_map(|dir| read(dir).ok()) {
+    for Backup { dir, manifest, .. } in backups(above)?.into_iter().filter_map(|dir| read(dir).ok())
+    {
         if manifest.cluster != cluster {
             let other = manifest.cluster;
             return Err(unfit(
@@ -248,7 +225,6 @@ fn resumed(dir: &Path, cluster: &str, now_ms: u64) -> Option<(u64, BTreeMap<u64,
     let (of, began_ms): (String, u64) = serde_json::from_str(text.lines().next()?).ok()?;
     let is_recent = now_ms.checked_sub(began_ms)? < RESUMED_WITHIN_MS;
     let groups = text.lines().filter_map(|line| serde_json::from_str::<SavedGroup>(line).ok());
-    let groups: BTreeMap<_, _> =
-        groups.filter(|it| it.is_confirmed).map(|it| (it.group, it)).collect();
+    let groups: BTreeMap<_, _> = groups.map(|it| (it.group, it)).collect();
     (of == cluster && is_recent && !groups.is_empty()).then_some((began_ms, groups))
 }

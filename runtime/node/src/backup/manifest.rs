@@ -1,9 +1,11 @@
 //! The manifest: what a backup holds, as JSON with a checksum. It is written last, so a folder without one is no backup.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
-use polyraft_core::cluster::cluster_version::NEWEST;
+use polyraft_core::cluster::cluster_version::{NEWEST, WITH_MOMENTS};
 use polyraft_core::maintenance::proto::Version;
+use polyraft_core::ports::files::FileEnd;
 use serde::{Deserialize, Serialize};
 
 use super::BackupError;
@@ -11,7 +13,7 @@ use super::files::failed;
 
 pub(super) const FILE: &str = "manifest.json";
 /// Raised when an earlier build would misread a backup.
-const FORMAT: u64 = 1;
+const FORMAT: u64 = 2;
 /// More than a million groups take.
 const BYTES_MAX: u64 = 512 << 20;
 
@@ -35,6 +37,9 @@ pub struct Manifest {
     pub groups: Vec<SavedGroup>,
     /// Those that were asked for, and could not be saved.
     pub missing: Vec<MissingGroup>,
+    /// The moment of the groups that are [at it](SavedGroup::is_at_moment); `None` if none is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moment_ms: Option<u64>,
 }
 
 /// One group of a backup. Its file is named by its id: `ID.chunks`.
@@ -61,6 +66,20 @@ pub struct SavedGroup {
     pub bytes: u64,
     /// The CRC-32C of its file.
     pub crc32c: u32,
+    /// Whether it is saved as of [`Manifest::moment_ms`]. If not, its entry is one of its own.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_at_moment: bool,
+    /// For each state file, its length and its checksum at the end of each part.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) files: BTreeMap<u64, Vec<(u64, u32)>>,
+}
+
+/// Bytes of a state file that a backup keeps in one file.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Part {
+    pub file: u64,
+    pub start: FileEnd,
+    pub end: FileEnd,
 }
 
 /// A group that a backup lacks.
@@ -74,6 +93,27 @@ pub struct MissingGroup {
 }
 
 impl SavedGroup {
+    /// The length of its file, and of the parts of its state files.
+    pub fn total_bytes(&self) -> u64 {
+        self.file_ends().map(|(_, end)| end.stored).fold(self.bytes, u64::saturating_add)
+    }
+
+    pub(super) fn parts(&self) -> impl Iterator<Item = Part> {
+        self.files.keys().flat_map(|file| self.parts_of(*file))
+    }
+
+    pub(super) fn parts_of(&self, file: u64) -> impl Iterator<Item = Part> {
+        let ends = self.files.get(&file).into_iter().flatten();
+        let ends = ends.map_while(|(stored, crc)| FileEnd::checked(*stored, *crc));
+        ends.scan(FileEnd::empty(file), move |start, end| {
+            Some(Part { file, start: std::mem::replace(start, end), end })
+        })
+    }
+
+    pub(super) fn file_ends(&self) -> impl Iterator<Item = (u64, FileEnd)> {
+        self.files.keys().filter_map(|file| Some((*file, self.parts_of(*file).last()?.end)))
+    }
+
     pub(super) fn names(&self) -> (u64, &str, &str) {
         (self.group, &self.name, &self.title)
     }
@@ -134,14 +174,20 @@ impl Manifest {
             && self.groups.iter().all(|it| it.is_confirmed)
     }
 
+    /// Whether its groups together are as a crash of all nodes could have left them.
+    pub fn is_of_one_moment(&self) -> bool {
+        self.groups.len() == 1 || self.groups.iter().all(|it| it.is_at_moment)
+    }
+
     /// Of the values, so that white space and line ends may change.
     fn crc32c(&self) -> u32 {
         crc32c::crc32c(&serde_json::to_vec(self).expect("it is plain data"))
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
+        let format = if self.cluster_version >= WITH_MOMENTS { FORMAT } else { 1 };
         let sealed =
-            Sealed { polyraft_backup: FORMAT, crc32c: self.crc32c(), backup: self.clone() };
+            Sealed { polyraft_backup: format, crc32c: self.crc32c(), backup: self.clone() };
         (serde_json::to_string_pretty(&sealed).expect("it is plain data") + "\n").into_bytes()
     }
 

@@ -1,52 +1,33 @@
-//! Restoring a backup, or importing rows from elsewhere.
+//! Restoring a backup, importing rows from elsewhere, and making lost partitions anew.
 //!
-//! ```text
-//! check the files → check the names → for each group: empty or create it, send its file → wait for the other replicas
-//! ```
+//! Not here: the steps in the cluster (`filling`).
 
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use polyraft_actors::control::maintenance::Refused;
+use polyraft_core::cluster::cluster_version::WITH_MOMENTS;
+use polyraft_core::cluster::placement::is_plain_name;
+use polyraft_core::cluster::registry::{Registry, codec};
+use polyraft_core::cluster::topic::{PartitionName, TOPIC_NAME_BYTES_MAX};
 use polyraft_core::entry::{Configuration, Member};
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
-use polyraft_core::maintenance::frames;
 use polyraft_core::ports::{Chunk, Cut};
-use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep};
 
 use super::files::{self, blocking};
+use super::filling::{AT_ONCE, Filled, Job, fill};
 use super::manifest::{check_unambiguous, is_named};
-use super::transfer::{self, Cluster, Holds, Meter, PART_BYTES_MAX, Restoration, each};
+use super::transfer::{self, Cluster, Meter, Restoration, each};
 use super::{
-    Backup, BackupError, Manifest, ProgressHook, RestoreOptions, Restored, SavedGroup, folder,
-    listed,
+    Backup, BackupError, Manifest, ProgressHook, RestoreOptions, Restored, SavedGroup, group_files,
+    history, listed,
 };
 
-/// Groups that are sent at once.
-const AT_ONCE: usize = 4;
-/// The same for questions.
-const ASKED_AT_ONCE: usize = 16;
-/// How long other replicas are waited for while no group gets done; a second more for each MiB of the largest.
-const STALL_MAX: Duration = Duration::from_secs(60);
-/// Between two checks meanwhile.
-const POLL: Duration = Duration::from_millis(250);
 /// Bytes of imported rows in one chunk.
 const CHUNK_BYTES: usize = 1 << 20;
-
-/// Sends a group's stream to the function that it is given, until that returns false. It blocks.
-type Stream = Box<dyn FnOnce(&dyn Fn(Bytes) -> bool) -> Result<(), BackupError> + Send>;
-
-/// One group on its way back.
-struct Job {
-    title: String,
-    restoration: Restoration,
-    bytes: u64,
-    stream: Stream,
-}
+/// The source of a partition that was made anew.
+const NO_SOURCE: u64 = 1;
 
 /// See [`crate::Node::restore`].
 pub async fn restore(
@@ -55,37 +36,51 @@ pub async fn restore(
     options: RestoreOptions,
 ) -> Result<Restored, BackupError> {
     let (dir, asked) = (dir.to_owned(), options.groups.clone());
-    let has_all = move |it: &Manifest| match &asked[..] {
-        [] => it.is_of_all_groups,
-        asked => asked.iter().all(|asked| it.groups.iter().any(|it| it.is_named(asked))),
-    };
     let found = blocking(move || {
-        let backup = folder::find(&dir, has_all)?;
+        let backup = history::choose(&dir, &asked)?;
         Ok((files::read_registry(&backup)?, backup))
     });
     let (registry, backup) = found.await?;
-    let groups = select(&backup, &transfer::catalogue(cluster).await?.0.cluster, &options)?;
+    let (catalogue, _) = transfer::catalogue(cluster).await?;
+    let groups = select(&backup, &catalogue.cluster, &options)?;
+    let restorations = described(&groups, &registry, &options)?;
     let meter = Meter::new("verifying", groups.len(), u64::MAX, &options.progress);
     let checks = each(groups.clone(), AT_ONCE, |group| {
         let (dir, meter) = (backup.dir.clone(), meter.clone());
-        blocking(move || files::check(&dir, &group).map(|()| meter.add(1, group.bytes)))
+        blocking(move || {
+            group_files::check(&dir, &group).map(|()| meter.add(1, group.total_bytes()))
+        })
     });
     checks.await?;
-    let job = |group: SavedGroup| {
-        let described =
-            Restoration::new(GroupId::new(group.group), group.name.clone(), group.source());
-        let (restoration, title) = match options.rename.clone().filter(|name| *name != group.name) {
-            Some(name) => (described.as_in(&registry).renamed(name.clone()), name),
-            None => (described.as_in(&registry), group.title.clone()),
-        };
-        let (dir, bytes) = (backup.dir.clone(), group.bytes);
-        let stream: Stream = Box::new(move |send| files::read(&dir, &group, |part| Ok(send(part))));
-        Job { title, restoration, bytes, stream }
+    let mut warnings = backup.notes.clone();
+    if groups.len() > 1 && groups.iter().any(|it| !it.is_at_moment) {
+        warnings.push("the groups are not of one moment: what spans several may not add up".into());
+    }
+    let has_topics = restorations
+        .iter()
+        .filter_map(Restoration::topic)
+        .any(|it| options.settings.contains_key(it.kind()));
+    let job = |(group, restoration): (SavedGroup, Restoration)| Job {
+        restoration: Arc::new(restoration),
+        bytes: group.total_bytes(),
+        is_of_whole_topic: options.groups.is_empty() || is_topic_named(&group, &options),
+        chunks: Box::new(group_files::snapshot(backup.dir.clone(), group)),
     };
-    let jobs = groups.into_iter().map(job).collect();
-    let [restored, skipped, copying, warnings] =
-        run(cluster, jobs, options.replace, &options.progress).await?;
-    Ok(Restored { backup, restored, skipped, copying, warnings })
+    let jobs = groups.into_iter().zip(restorations).map(job).collect();
+    let filled = fill(cluster, jobs, &options).await?;
+    warnings.extend(filled.warnings);
+    // A new cluster has raised its version meanwhile.
+    if has_topics
+        && catalogue.cluster_version < WITH_MOMENTS
+        && transfer::catalogue(cluster).await?.0.cluster_version < WITH_MOMENTS
+    {
+        warnings.push(format!(
+            "below cluster version {WITH_MOMENTS}, topics that exist get no hold on their retention, and lost offsets are given \
+             again: reset the offsets of their consumers"
+        ));
+    }
+    let Filled { restored, replaced, skipped, copying, .. } = filled;
+    Ok(Restored { backup, restored, replaced, skipped, copying, warnings })
 }
 
 /// Makes a group of `rows`, about `bytes` of them, as a restore would. `source` tells them from others. Returns whether it
@@ -96,45 +91,77 @@ pub async fn import(
     rows: impl Iterator<Item = Result<(Bytes, Bytes), BackupError>> + Send + 'static,
     options: RestoreOptions,
 ) -> Result<bool, BackupError> {
-    let stream: Stream = Box::new(move |send| {
-        let send_all = |chunk| {
-            let frame = frames::encode(chunk);
-            frame.chunks(PART_BYTES_MAX).all(|part| send(frame.slice_ref(part)))
-        };
+    let mut rows = rows.fuse();
+    let mut next_chunk = move || {
         let (mut chunk, mut bytes) = (Chunk::default(), 0);
-        for row in rows {
-            let (key, value) = row?;
+        while bytes < CHUNK_BYTES
+            && let Some((key, value)) = rows.next().transpose()?
+        {
             bytes += key.len() + value.len();
             chunk.rows.push((key, Some(value)));
-            if bytes >= CHUNK_BYTES {
-                bytes = 0;
-                if !send_all(std::mem::take(&mut chunk)) {
-                    return Ok(());
-                }
-            }
         }
-        // Only the entry counts, and the group's log begins far behind it.
-        let configuration = Configuration::initial(vec![Member {
-            replica: ReplicaId::new(1),
-            node: NodeId::new(1),
-        }]);
-        send_all(Chunk {
-            cut: Some(Cut { applied: LogIndex::new(1), term: Term::new(1), configuration }),
-            ..chunk
-        });
-        Ok(())
-    });
-    let restoration = Restoration::new(GroupId::new(0), name.clone(), source.max(1));
-    let job = Job { title: name.clone(), restoration, bytes, stream };
-    let [imported, _, copying, _] =
-        run(cluster, vec![job], options.replace, &options.progress).await?;
+        Ok((bytes > 0).then_some(chunk))
+    };
+    let chunks = std::iter::from_fn(move || next_chunk().transpose()).chain([Ok(first_entry())]);
+    let restoration = Arc::new(Restoration::new(GroupId::new(0), name.clone(), source.max(1)));
+    let job = Job { restoration, bytes, is_of_whole_topic: false, chunks: Box::new(chunks) };
+    let Filled { restored, copying, .. } = fill(cluster, vec![job], &options).await?;
     match copying.is_empty() {
-        true => Ok(!imported.is_empty()),
+        true => Ok(!restored.is_empty()),
         false => Err(Refused(format!(
             "{name:?} is imported, but may not have all replicas yet: see its status"
         ))
         .into()),
     }
+}
+
+/// See [`crate::Node::recreate_partitions`].
+pub async fn recreate(
+    cluster: &impl Cluster,
+    asked: &[String],
+    progress: ProgressHook,
+) -> Result<Vec<String>, BackupError> {
+    let registry =
+        codec::decode_registry(&transfer::catalogue(cluster).await?.1).unwrap_or_default();
+    // An interrupted call leaves groups that are not filled.
+    let begun = registry
+        .groups()
+        .keys()
+        .filter(|it| matches!(registry.restored_from(**it), (NO_SOURCE, Some(_))));
+    let lost = registry.lost_partitions().chain(begun.filter_map(|it| registry.partition_of(*it)));
+    let mut lost =
+        Vec::from_iter(lost.map(|(topic, at)| Restoration::of_partition(topic, at, NO_SOURCE)));
+    let is_it = |asked: &String, it: &Restoration| is_named(asked, (0, it.name(), &it.title()));
+    if let Some(other) = asked.iter().find(|asked| !lost.iter().any(|it| is_it(asked, it))) {
+        return Err(BackupError::Options(format!(
+            "{other:?} is no lost partition, and no topic that has one"
+        )));
+    }
+    lost.retain(|it| asked.iter().any(|asked| is_it(asked, it)));
+    let job = |restoration| Job {
+        restoration: Arc::new(restoration),
+        bytes: 0,
+        is_of_whole_topic: false,
+        chunks: Box::new([Ok(first_entry())].into_iter()),
+    };
+    let options = RestoreOptions { progress, ..RestoreOptions::default() };
+    let filled = fill(cluster, Vec::from_iter(lost.into_iter().map(job)), &options).await?;
+    match filled.copying.is_empty() {
+        true => Ok([filled.restored, filled.skipped].concat()),
+        false => Err(Refused(format!(
+            "{} may not have all replicas yet: see their status",
+            listed(&filled.copying)
+        ))
+        .into()),
+    }
+}
+
+/// The last chunk of a state that no log has made. Only its entry counts, and the group's log begins far behind it.
+fn first_entry() -> Chunk {
+    let configuration =
+        Configuration::initial(vec![Member { replica: ReplicaId::new(1), node: NodeId::new(1) }]);
+    let cut = Cut { applied: LogIndex::new(1), term: Term::new(1), configuration };
+    Chunk { cut: Some(cut), ..Chunk::default() }
 }
 
 fn select(
@@ -167,116 +194,66 @@ fn select(
         check_unambiguous(asked, groups.iter().map(SavedGroup::names))
             .map_err(BackupError::Options)?;
     }
-    let groups: Vec<_> = groups.iter().filter(|it| is_asked(it.names())).cloned().collect();
-    match (&options.rename, groups.len()) {
-        (Some(name), count @ (0 | 2..)) => Err(BackupError::Options(format!(
-            "one group can get the name {name:?}, not {count}: choose it"
-        ))),
-        (Some(_), _) => check_kind(&groups[0], options).map(|()| groups),
-        _ => Ok(groups),
-    }
+    Ok(groups.iter().filter(|it| is_asked(it.names())).cloned().collect())
 }
 
-fn check_kind(renamed: &SavedGroup, options: &RestoreOptions) -> Result<(), BackupError> {
-    match (crate::PartitionName::parse(&renamed.name), &options.kinds_renamed) {
-        (Some(it), Some(kinds)) if !kinds.iter().any(|kind| kind == it.kind) => {
-            Err(BackupError::Options(format!(
-                "{:?} is a partition of the kind {:?}, and can be restored only under its own name",
-                renamed.title, it.kind
-            )))
-        }
-        _ => Ok(()),
-    }
+/// Whether a partition is asked for by the name of its topic.
+fn is_topic_named(group: &SavedGroup, options: &RestoreOptions) -> bool {
+    let topic = group.title.rsplit_once('/').filter(|_| group.title != group.name);
+    topic
+        .is_some_and(|(topic, _)| options.groups.iter().any(|it| it.trim_end_matches('/') == topic))
 }
 
-/// Returns the titles of the groups that were restored, skipped, and are still being copied; and warnings.
-async fn run(
-    cluster: &impl Cluster,
-    jobs: Vec<Job>,
-    replaces: bool,
-    progress: &ProgressHook,
-) -> Result<[Vec<String>; 4], BackupError> {
-    let all: Vec<_> =
-        jobs.iter().map(|job| (job.title.clone(), Arc::new(job.restoration.clone()))).collect();
-    let patience =
-        STALL_MAX + Duration::from_secs(jobs.iter().map(|job| job.bytes >> 20).max().unwrap_or(0));
-    let meter = Meter::new("checking", jobs.len(), u64::MAX, progress);
-    let looked = each(jobs, ASKED_AT_ONCE, |job| {
-        let (cluster, meter) = (cluster.clone(), meter.clone());
-        async move {
-            let target = transfer::look(&cluster, &job.restoration)
-                .await
-                .map_err(|it| it.about(format_args!("{:?}", job.title)))?;
-            meter.add(1, 0);
-            Ok::<_, BackupError>((target, job))
-        }
+/// Each group as it is to come back.
+fn described(
+    groups: &[SavedGroup],
+    registry: &Registry,
+    options: &RestoreOptions,
+) -> Result<Vec<Restoration>, BackupError> {
+    let all = groups.iter().map(|group| {
+        let plain = Restoration::new(GroupId::new(group.group), group.name.clone(), group.source());
+        let settings =
+            PartitionName::parse(&group.name).and_then(|it| options.settings.get(it.kind));
+        plain.as_in(registry).with_settings(settings.cloned().unwrap_or_default())
     });
-    let mut looked = looked.await?;
-    // A group that exists and is empty would serve that.
-    looked.sort_by_cached_key(|(target, job)| (target.holds != Holds::Nothing, job.title.clone()));
-    let is_done = |holds| !replaces && matches!(holds, Holds::Copying | Holds::Restored);
-    let (skipped, due): (Vec<_>, Vec<_>) =
-        looked.into_iter().partition(|(target, _)| is_done(target.holds));
-    let titles = |jobs: &[(_, Job)]| Vec::from_iter(jobs.iter().map(|(_, job)| job.title.clone()));
-    let occupied = due.iter().filter(|(target, _)| !replaces && target.holds == Holds::Data);
-    let occupied: Vec<_> = occupied.map(|(_, job)| job.title.clone()).collect();
-    if !occupied.is_empty() {
-        return Err(BackupError::Occupied(occupied));
-    }
-    if let Some((why, job)) =
-        due.iter().find_map(|(target, job)| Some((target.obstacle.as_ref()?, job)))
-    {
-        return Err(Refused(format!("{:?}: {why}; nothing has changed", job.title)).into());
-    }
-    let warnings = BTreeSet::from_iter(due.iter().filter_map(|(it, _)| it.warning.clone()));
-    let (restored, meter) = (titles(&due), Meter::new("restoring", due.len(), u64::MAX, progress));
-    each(due, AT_ONCE, |(_, job)| send(cluster.clone(), job, replaces, meter.clone())).await?;
-    let copying = replicated(cluster, all, patience, progress).await?;
-    Ok([restored, titles(&skipped), copying, Vec::from_iter(warnings)])
-}
-
-async fn send(
-    cluster: impl Cluster,
-    job: Job,
-    replaces: bool,
-    meter: Meter,
-) -> Result<(), BackupError> {
-    let (Job { title, restoration, stream, .. }, (into, parts)) = (job, mpsc::channel(4));
-    let read = blocking(move || stream(&|part| into.blocking_send(part).is_ok()));
-    let (read, sent) =
-        tokio::join!(read, transfer::upload(&cluster, (&restoration, replaces), &meter, parts));
-    read?;
-    sent.map_err(|error| error.about(format_args!("{title:?}")))?;
-    meter.add(1, 0);
-    Ok(())
-}
-
-/// Waits until the groups have their replicas. Returns those that have not.
-async fn replicated(
-    cluster: &impl Cluster,
-    mut left: Vec<(String, Arc<Restoration>)>,
-    patience: Duration,
-    progress: &ProgressHook,
-) -> Result<Vec<String>, BackupError> {
-    let (meter, mut until) =
-        (Meter::new("replicating", left.len(), u64::MAX, progress), Instant::now() + patience);
-    while let Some((title, restoration)) = left.last().filter(|_| Instant::now() < until) {
-        match transfer::look(cluster, restoration).await?.holds {
-            Holds::Restored => {
-                left.pop();
-                meter.add(1, 0);
-                until = Instant::now() + patience;
-            }
-            Holds::Copying => sleep(POLL).await,
-            // Its replica may not be on the disk yet.
-            Holds::Nothing if Instant::now() + 8 * POLL < until => sleep(POLL).await,
-            Holds::Absent | Holds::Nothing | Holds::Data => {
-                return Err(Refused(format!(
-                    "{title:?} was sent, but does not serve it: see its status"
-                ))
-                .into());
-            }
+    let Some(name) = &options.rename else { return Ok(all.collect()) };
+    let may_be_keyspace =
+        |group: &SavedGroup| match (PartitionName::parse(&group.name), &options.kinds_renamed) {
+            (Some(it), Some(kinds)) => kinds.iter().any(|kind| kind == it.kind),
+            _ => true,
+        };
+    let refuse = |why| Err(BackupError::Options(why));
+    match (groups, &options.groups[..]) {
+        ([one], _) if one.name == *name => Ok(all.collect()),
+        ([one], asked) if may_be_keyspace(one) && !asked.iter().any(|it| it.ends_with('/')) => {
+            Ok(all.map(|it| it.renamed(name.clone())).collect())
         }
+        ([first, ..], [topic]) if is_topic_named(first, options) => {
+            check_topic_names(topic, name)?;
+            let is_same = topic.trim_end_matches('/') == name;
+            Ok(all.map(|it| if is_same { it } else { it.in_topic(name) }).collect())
+        }
+        ([one], _) => refuse(format!(
+            "{:?} is a partition that can be restored only under its own name, or with its whole topic",
+            one.title
+        )),
+        _ => refuse(format!(
+            "one group or one topic can get the name {name:?}, not {} groups: choose it",
+            groups.len()
+        )),
     }
-    Ok(left.into_iter().map(|(title, _)| title).collect())
+}
+
+fn check_topic_names(old: &str, new: &str) -> Result<(), BackupError> {
+    if !is_plain_name(new, TOPIC_NAME_BYTES_MAX) {
+        return Err(BackupError::Options(format!(
+            "{new:?} is no name of a topic: that has 1 to {TOPIC_NAME_BYTES_MAX} ASCII letters, digits, `.`, `_` and `-`"
+        )));
+    }
+    let internal = [old, new].into_iter().find(|name| name.starts_with("__"));
+    internal.map_or(Ok(()), |name| {
+        Err(BackupError::Options(format!(
+            "{name:?} is the name of an internal topic, which is never changed"
+        )))
+    })
 }

@@ -1,43 +1,70 @@
 //! A node's answers to the [requests](super::transfer::Request) of backups and restores.
 //!
-//! Promise: a restore deletes data only if it was told to, whatever its caller has checked before.
+//! Not here: what a restore finds and changes (`targets`).
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use polyraft_actors::control::maintenance::{
-    Outcome, Refused, Unavailable, call, is_connected, positions,
+    Outcome, Refused, Unavailable, call, moment, positions,
 };
-use polyraft_actors::control::{checked_change, registry_client, survey, version_raise};
+use polyraft_actors::control::{registry_client, survey};
 use polyraft_actors::node::node_parts::NodeParts;
-use polyraft_core::cluster::cluster_version::{WITH_BACKUPS, WITH_FILES};
+use polyraft_core::cluster::cluster_version::WITH_BACKUPS;
 use polyraft_core::cluster::reconciler::LAG_MAX;
-use polyraft_core::cluster::registry::{
-    Command, REGISTRY_GROUP, Refusal, Registry, RegistryError, Restoration, codec,
-};
+use polyraft_core::cluster::registry::{Command, REGISTRY_GROUP, Restoration, codec};
 use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::maintenance::proto::call::Kind;
-use polyraft_core::maintenance::proto::{OpenBackup, ReadBackup, Version, WriteRestore};
+use polyraft_core::maintenance::proto::{
+    KnownFile, OpenBackup, OpenPass, PassEnd, ReadBackup, Version, WriteRestore,
+};
 
+use super::targets::{begin, look};
 use super::transfer::{
-    Catalogue, Cluster, Holds, Opened, Request, Seed, Target, json, label, parsed,
+    Catalogue, Cluster, Moment, Opened, Pass, PassKind, Request, json, label, parsed,
 };
 use crate::node::Node;
 
 impl Cluster for Node {
+    fn now_ms(&self) -> u64 {
+        self.parts().clock.wall_ms()
+    }
+
     async fn ask(&self, request: Request, body: Bytes) -> Outcome<Bytes> {
         self.check_in_service()?;
         let parts = self.parts();
         match request {
             Request::Catalogue => catalogue(self).await,
-            Request::Open { group } => Ok(json(&open(parts, group, parsed(&body)?).await?)),
+            Request::Open { group } => {
+                let pass = Pass { unless: parsed(&body)?, ..Pass::default() };
+                Ok(json(&open(parts, (None, group), pass).await?))
+            }
+            Request::Pass { backup, group } => {
+                Ok(json(&open(parts, (Some(backup), group), parsed(&body)?).await?))
+            }
+            Request::Moment { backup, hold_ms } => {
+                let moment::Found { entries, without_quorum, time_ms, held } =
+                    moment::find(parts, backup, Duration::from_millis(hold_ms)).await;
+                Ok(json(&Moment {
+                    entries,
+                    without_quorum,
+                    time_ms,
+                    held_ms: held.as_millis() as u64,
+                }))
+            }
+            Request::Renew { backup } => {
+                Ok(json(&moment::tell_all(parts, Kind::RenewBackup(backup)).await.len()))
+            }
+            Request::End { backup } => {
+                Ok(json(&moment::tell_all(parts, Kind::EndBackup(backup)).await.len()))
+            }
             Request::Read { node, ticket, offset } => {
                 let read = Kind::ReadBackup(ReadBackup { ticket, offset });
                 Ok(call(parts, NodeId::new(node), read).await?.part)
             }
             Request::Complete { began_ms } => note(parts, began_ms).await.map(|()| Bytes::new()),
-            Request::Look => Ok(json(&look(parts, &decoded(&body)?).await?.0)),
+            Request::Look => Ok(json(&look(parts, decoded(&body)?).await?.0)),
             Request::Begin { replaces, label: named } => match decoded(&body)? {
                 it if label(it.name()) == named => Ok(json(&begin(parts, it, replaces).await?)),
                 _ => Err(Refused("the path names another group than the body".into())),
@@ -71,6 +98,8 @@ async fn catalogue(node: &Node) -> Outcome<Bytes> {
         cluster: node.cluster().to_owned(),
         cluster_version: node.cluster_version(),
         groups,
+        lost: health.lost_partitions(),
+        number: Some(node.parts().entropy.next_u64() >> 12),
     };
     let registry = health.registry.as_deref().map(codec::encode_registry).unwrap_or_default();
     Ok([&json(&catalogue)[..], b"\n", &registry].concat().into())
@@ -79,27 +108,26 @@ async fn catalogue(node: &Node) -> Outcome<Bytes> {
 /// With a quorum any replica that keeps up will do, and this node's own saves the network. Without one, that with most applied.
 async fn open(
     parts: &Arc<NodeParts>,
-    group: u64,
-    unless: Option<(u64, u64, u64)>,
+    (backup, group): (Option<u64>, u64),
+    pass: Pass,
 ) -> Outcome<Opened> {
+    if let Some(node) = pass.source.filter(|_| pass.kind != PassKind::Alone) {
+        return open_at(parts, NodeId::new(node), (backup, group), &pass, false).await;
+    }
     let (replicas, mut errors) = positions::of_group(parts, GroupId::new(group), false).await;
     let (confirms, mut order) = (replicas.is_quorum(|_| true), Vec::from_iter(replicas.serving()));
     let commit = order.iter().map(|(_, it)| it.commit).max().unwrap_or(0);
     order.sort_by_key(|(node, it)| {
         let lag = commit.saturating_sub(it.applied);
-        (!confirms || lag > LAG_MAX || *node != parts.node, lag)
+        let preferred = pass.source.map_or(parts.node, NodeId::new);
+        let is_avoided = confirms && pass.avoided.contains(&node.get());
+        (is_avoided, !confirms || lag > LAG_MAX || *node != preferred, lag)
     });
     let faults = replicas.0.iter().filter_map(|(node, it)| Some((node, it.fault.as_ref()?)));
     errors.extend(faults.map(|(node, why)| Unavailable(format!("node {node}: {why}"))));
-    let unless = unless.map(|(index, term, time_ms)| Version { index, term, time_ms });
     for (node, _) in order {
-        match call(parts, node, Kind::OpenBackup(OpenBackup { group, confirms, unless })).await {
-            Ok(answer) => {
-                let opened = answer.opened.unwrap_or_default();
-                let (ticket, written_ms) =
-                    (opened.ticket, opened.version.unwrap_or_default().time_ms);
-                return Ok(Opened { node: node.get(), ticket, written_ms, is_confirmed: confirms });
-            }
+        match open_at(parts, node, (backup, group), &pass, confirms).await {
+            Ok(opened) => return Ok(opened),
             Err(error) => errors.push(error),
         }
     }
@@ -110,6 +138,48 @@ async fn open(
         reasons if reasons.is_empty() => "no node has a replica".to_owned(),
         reasons => reasons,
     }))
+}
+
+/// Without the number of a `backup`, the pass is a whole snapshot.
+async fn open_at(
+    parts: &Arc<NodeParts>,
+    node: NodeId,
+    (backup, group): (Option<u64>, u64),
+    pass: &Pass,
+    confirms: bool,
+) -> Outcome<Opened> {
+    let unless = pass.unless.map(|(index, term, time_ms)| Version { index, term, time_ms });
+    let end = match pass.kind {
+        PassKind::Changes => PassEnd::Anywhere,
+        PassKind::Pinned => PassEnd::AtPin,
+        PassKind::Alone if confirms => PassEnd::Confirmed,
+        PassKind::Alone => PassEnd::Committed,
+    };
+    let is_first = pass.source != Some(node.get());
+    let files = pass.files.iter().map(|&(file, stored, crc)| KnownFile { file, stored, crc });
+    let kind = match backup {
+        Some(backup) => Kind::OpenPass(OpenPass {
+            backup,
+            group,
+            is_first,
+            files: files.collect(),
+            unless,
+            end: end.into(),
+        }),
+        None => Kind::OpenBackup(OpenBackup { group, confirms, unless }),
+    };
+    let opened = call(parts, node, kind).await?.opened.unwrap_or_default();
+    if opened.version.is_some_and(|it| it.index == 0) && pass.kind == PassKind::Alone {
+        return Err(Unavailable(format!("node {node}: the group has never had a leader")));
+    }
+    Ok(Opened {
+        node: node.get(),
+        ticket: opened.ticket,
+        written_ms: opened.version.unwrap_or_default().time_ms,
+        is_confirmed: end == PassEnd::Confirmed,
+        is_increment: backup.is_some() && !opened.is_whole,
+        is_deferred: opened.ticket == 0 && opened.version != unless,
+    })
 }
 
 /// A cluster without a registry, or of an earlier version, has no place for it.
@@ -126,79 +196,4 @@ fn decoded(body: &[u8]) -> Outcome<Restoration> {
         Ok(Command::Restore(restoration)) => Ok(*restoration),
         _ => Err(Refused("the body describes no group of a backup".into())),
     }
-}
-
-async fn look(
-    parts: &Arc<NodeParts>,
-    restoration: &Restoration,
-) -> Outcome<(Target, Arc<Registry>)> {
-    let registry = checked_change::current(parts).await?;
-    if registry.version() < WITH_FILES {
-        return Err(match version_raise::to_at_least(parts, &registry, WITH_FILES) {
-            Ok(_) => Unavailable("the cluster version is being raised".into()),
-            Err(held @ Refusal::VersionHeld(_)) => Refused(held.to_string()),
-            Err(older) => Unavailable(older.to_string()),
-        });
-    }
-    registry.check_restoration(restoration).map_err(RegistryError::from)?;
-    let advice = "Start that node, or remove it as dead";
-    let down = restoration.awaits(&registry, &running(parts, &registry));
-    let down = down.map(|node| format!("node {node} does not run. {advice}"));
-    let warning = restoration.oversized_topic(&registry).map(|topic| {
-        let (name, voters) = (topic.name(), topic.config().spread.voters);
-        format!("topic {name:?} asks for {voters} voters, and may refuse writes until you add nodes or alter it")
-    });
-    let Some(group) = registry.group_named(restoration.name()) else {
-        return Ok((Target { holds: Holds::Absent, obstacle: down, warning }, registry));
-    };
-    let (replicas, errors) = positions::of_group(parts, group, true).await;
-    let (source, seed) = registry.restored_from(group);
-    let seeded =
-        seed.map(|seed| replicas.0.get(&seed.node).filter(|it| it.replica == seed.replica.get()));
-    let is_same = source == restoration.source();
-    let holds = match seeded {
-        Some(None) if errors.is_empty() => Holds::Nothing,
-        Some(Some(seed)) if is_same && seed.fault.is_some() => Holds::Data,
-        Some(Some(_)) if is_same => Holds::Copying,
-        None if is_same => Holds::Restored,
-        _ if replicas
-            .0
-            .values()
-            .any(|it| it.fault.is_some() || it.version.is_some() && !it.is_empty) =>
-        {
-            Holds::Data
-        }
-        _ if replicas.0.values().all(|it| it.is_empty && it.applied == it.last) => Holds::Nothing,
-        _ => return Err(Unavailable("its replicas are busy".into())),
-    };
-    let obstacle = errors.first().map(|error| format!("{error}. {advice}")).or(down);
-    Ok((Target { holds, obstacle, warning }, registry))
-}
-
-fn running(parts: &NodeParts, registry: &Registry) -> BTreeSet<NodeId> {
-    registry.nodes().keys().copied().filter(|it| is_connected(parts, *it)).collect()
-}
-
-async fn begin(parts: &Arc<NodeParts>, restoration: Restoration, replaces: bool) -> Outcome<Seed> {
-    let registry = checked_change::current(parts).await?;
-    let existing = registry.group_named(restoration.name());
-    if let Some((group, seed)) = existing.and_then(|it| Some((it, registry.restored_from(it).1?))) {
-        // Else it might be installed, and take writes, right after it was seen to be empty.
-        call(parts, seed.node, Kind::CancelRestore(group.get())).await?;
-    }
-    drop(registry);
-    let (Target { holds, obstacle, .. }, registry) = look(parts, &restoration).await?;
-    if !replaces && !matches!(holds, Holds::Absent | Holds::Nothing) {
-        return Err(Refused("it holds data, which only a replacement may overwrite".into()));
-    }
-    obstacle.map_or(Ok(()), |why| Err(Unavailable(why)))?;
-    let running = running(parts, &registry);
-    let (name, command) = (restoration.name().to_owned(), restoration.fitted(&registry, running));
-    drop(registry);
-    let accepted = registry_client::insist(parts, Command::Restore(Box::new(command))).await?;
-    let group = accepted.group.unwrap_or_default();
-    tracing::warn!(%group, name, had_data = holds != Holds::Absent && holds != Holds::Nothing, "a group is being restored");
-    let seed = checked_change::current(parts).await?.restored_from(group).1;
-    let seed = seed.ok_or_else(|| Refused("it was changed by somebody else meanwhile".into()))?;
-    Ok(Seed { node: seed.node.get(), group: group.get(), replica: seed.replica.get() })
 }

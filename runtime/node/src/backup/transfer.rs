@@ -6,20 +6,20 @@
 //!
 //! For the `polyraft` binary and the simulator; no part of the stable API.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use polyraft_actors::control::maintenance::{Outcome, Refused, retried};
 pub use polyraft_core::cluster::registry::Restoration;
 use polyraft_core::cluster::registry::{Command, codec};
 pub use polyraft_core::maintenance::PART_BYTES_MAX;
-use polyraft_core::maintenance::frames::Decoder;
+use polyraft_core::maintenance::frames::{self, Decoder};
 use polyraft_core::maintenance::proto::Version;
-use polyraft_core::ports::Cut;
+pub use polyraft_core::ports::Chunk;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
@@ -28,7 +28,7 @@ use super::{BackupError, Progress, ProgressHook, SavedGroup};
 /// How long a step is repeated while the cluster is unavailable: an election, or a restart of the node that is asked.
 pub(super) const RETRY_MAX: Duration = Duration::from_secs(15);
 /// How long the earlier replicas of a group may take to be deleted.
-const DELETION_MAX: Duration = Duration::from_secs(600);
+pub(super) const DELETION_MAX: Duration = Duration::from_secs(600);
 /// Longest pause for the rate. A node forgets a snapshot that is not read.
 const PAUSE_MAX: Duration = Duration::from_secs(20);
 /// What is read again of a group, beside four times its size, before it is given up.
@@ -38,6 +38,16 @@ const REPEATED_BYTES_MAX: u64 = 1 << 30;
 pub trait Cluster: Clone + Send + Sync + 'static {
     /// The answer: JSON, or bytes of a backup.
     fn ask(&self, request: Request, body: Bytes) -> impl Future<Output = Outcome<Bytes>> + Send;
+
+    /// The time that names a backup, in milliseconds since the Unix epoch.
+    fn now_ms(&self) -> u64 {
+        SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+    }
+}
+
+/// Has this thread do the file operations of backups itself, so that a simulation repeats.
+pub fn block_in_place() {
+    super::files::BLOCKS_IN_PLACE.set(true);
 }
 
 /// One step. Each may be repeated.
@@ -49,6 +59,22 @@ pub enum Request {
     /// Begins a group's snapshot, unless it has the version in the body.
     Open {
         group: u64,
+    },
+    /// Begins the `Pass` in the body. This and the next three need cluster version 13.
+    Pass {
+        backup: u64,
+        group: u64,
+    },
+    /// Holds the backup's groups, and answers with their `Moment`.
+    Moment {
+        backup: u64,
+        hold_ms: u64,
+    },
+    Renew {
+        backup: u64,
+    },
+    End {
+        backup: u64,
     },
     Read {
         node: u64,
@@ -79,6 +105,12 @@ impl Request {
         match self {
             Self::Catalogue => ("GET", "/backup/catalogue".into()),
             Self::Open { group } => ("POST", format!("/backup/groups/{group}")),
+            Self::Pass { backup, group } => ("POST", format!("/backup/groups/{group}/{backup}")),
+            Self::Moment { backup, hold_ms } => {
+                ("POST", format!("/backup/moment/{backup}/{hold_ms}"))
+            }
+            Self::Renew { backup } => ("GET", format!("/backup/renewal/{backup}")),
+            Self::End { backup } => ("POST", format!("/backup/end/{backup}")),
             Self::Read { node, ticket, offset } => {
                 ("GET", format!("/backup/parts/{node}/{ticket}/{offset}"))
             }
@@ -99,6 +131,10 @@ impl Request {
         let request = match words[..] {
             ["backup", "catalogue"] => Self::Catalogue,
             ["backup", "groups", _] => Self::Open { group: number(2)? },
+            ["backup", "groups", _, _] => Self::Pass { backup: number(3)?, group: number(2)? },
+            ["backup", "moment", ..] => Self::Moment { backup: number(2)?, hold_ms: number(3)? },
+            ["backup", "renewal", _] => Self::Renew { backup: number(2)? },
+            ["backup", "end", _] => Self::End { backup: number(2)? },
             ["backup", "parts", ..] => {
                 Self::Read { node: number(2)?, ticket: number(3)?, offset: number(4)? }
             }
@@ -131,6 +167,47 @@ pub(super) struct Catalogue {
     pub cluster_version: u32,
     /// Each one's id, name and title.
     pub groups: Vec<(u64, String, String)>,
+    /// The titles of the partitions that their topics lack.
+    #[serde(default)]
+    pub lost: Vec<String>,
+    /// A random number for a backup that begins now.
+    pub number: Option<u64>,
+}
+
+/// The next pass over a group.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Pass {
+    pub kind: PassKind,
+    /// The node of the pass before.
+    pub source: Option<u64>,
+    /// Nodes to ask last.
+    pub avoided: Vec<u64>,
+    /// The index, term and time of the state that the backup has.
+    pub unless: Option<(u64, u64, u64)>,
+    /// For a new source: the id, length and checksum of each state file that the backup has.
+    pub files: Vec<(u64, u64, u32)>,
+}
+
+/// Where a pass ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(super) enum PassKind {
+    /// Anywhere.
+    Changes,
+    /// At the last moment that was found.
+    Pinned,
+    /// At an entry of its own, with every acknowledged write if the group has a quorum.
+    #[default]
+    Alone,
+}
+
+/// The entries at which groups have stood at one time.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Moment {
+    /// Each group's index and term.
+    pub entries: BTreeMap<u64, (u64, u64)>,
+    pub without_quorum: BTreeSet<u64>,
+    pub time_ms: u64,
+    pub held_ms: u64,
 }
 
 /// A snapshot that was begun.
@@ -142,12 +219,19 @@ pub struct Opened {
     pub(super) written_ms: u64,
     /// Whether the group has a quorum.
     pub is_confirmed: bool,
+    /// Whether it has only what has changed since the pass before.
+    #[serde(default)]
+    pub(super) is_increment: bool,
+    /// Whether it has no ticket although the group has changed: own storage is read only at a pin.
+    #[serde(default)]
+    pub(super) is_deferred: bool,
 }
 
-/// What has a group's name in the cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+/// What has a group's name in the cluster, ascending by what a restore would delete.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub(super) enum Holds {
     /// No group.
+    #[default]
     Absent,
     /// A group without data.
     Nothing,
@@ -159,13 +243,18 @@ pub(super) enum Holds {
 }
 
 /// Where a restore goes.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Target {
     pub holds: Holds,
     /// Why its replicas cannot all be deleted and made now.
     pub obstacle: Option<String>,
     /// What the operator must see to afterwards.
     pub warning: Option<String>,
+    /// Whether another topic has its topic's name. The first partition's `holds` is then that of this whole topic.
+    #[serde(default)]
+    pub replaces_topic: bool,
+    /// A node that has yet to delete a replica of the earlier state.
+    pub undeleted: Option<u64>,
 }
 
 /// The replica that receives a backup.
@@ -260,8 +349,19 @@ impl Meter {
     /// Counts groups that are done, and bytes.
     pub fn add(&self, groups: usize, bytes: u64) {
         let (progress, _) = &mut *self.counted.lock().unwrap_or_else(PoisonError::into_inner);
-        (progress.done, progress.bytes) = (progress.done + groups, progress.bytes + bytes);
+        (progress.done, progress.bytes) =
+            (progress.groups.min(progress.done + groups), progress.bytes + bytes);
         self.hook.0.iter().for_each(|hook| hook(*progress));
+    }
+
+    /// Begins another stage, and goes on counting bytes.
+    pub(super) fn restart(&self, stage: &'static str, groups: usize) {
+        let (progress, _) = &mut *self.counted.lock().unwrap_or_else(PoisonError::into_inner);
+        *progress = Progress { stage, groups, done: 0, bytes: progress.bytes };
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.counted.lock().unwrap_or_else(PoisonError::into_inner).0.bytes
     }
 
     async fn pace(&self, bytes: usize) {
@@ -282,45 +382,55 @@ pub async fn open(cluster: &impl Cluster, group: u64, unless: Option<Version>) -
     parsed(&cluster.ask(Request::Open { group }, json(&unless)).await?)
 }
 
-/// Reads a snapshot, checks it, and sends it on. Returns its cut.
-pub async fn download(
-    cluster: &impl Cluster,
-    Opened { node, ticket, .. }: Opened,
-    meter: &Meter,
-    into: mpsc::Sender<Bytes>,
-) -> Outcome<Cut> {
-    let (mut decoder, mut offset, mut repeated) = (Decoder::default(), 0, 0);
-    // The key that the first pass has reached; `None` after it. Later passes must be faster than the group's writers.
-    let (mut reached, mut is_first_pass) = (Some(Bytes::new()), true);
-    loop {
-        let part = insist(cluster, Request::Read { node, ticket, offset }, Bytes::new()).await?;
-        let bytes = part.len();
-        decoder.push(&part);
-        if bytes == 0 || into.send(part).await.is_err() {
-            return Err(Refused("the snapshot ends early".into()));
-        }
-        offset += bytes as u64;
-        meter.add(0, bytes as u64);
-        if is_first_pass {
-            meter.pace(bytes).await;
-        } else {
-            repeated += bytes as u64;
-        }
-        while let Some(chunk) =
-            decoder.take().map_err(|it| Refused(format!("a chunk is damaged: {it}")))?
-        {
-            if let Some(cut) = chunk.cut {
-                // This frees the node's memory at once.
-                let _ = cluster.ask(Request::Read { node, ticket, offset }, Bytes::new()).await;
-                return Ok(cut);
+/// A snapshot or a pass that is being read.
+pub struct Download {
+    opened: Opened,
+    decoder: Decoder,
+    offset: u64,
+    /// Bytes behind the first reading of all rows. They are not paced: they must be read faster than the group writes.
+    repeated: Option<u64>,
+    /// The key that the first reading has reached.
+    reached: Bytes,
+}
+
+impl Download {
+    /// Of one that has a ticket.
+    pub fn new(opened: Opened) -> Self {
+        let repeated = opened.is_increment.then_some(0);
+        Self { opened, decoder: Decoder::default(), offset: 0, repeated, reached: Bytes::new() }
+    }
+
+    /// The next chunk, checked. The last one has a cut, if all of them show one entry.
+    pub async fn next(&mut self, cluster: &impl Cluster, meter: &Meter) -> Outcome<Option<Chunk>> {
+        let Opened { node, ticket, is_increment, .. } = self.opened;
+        loop {
+            let damaged = |error| Refused(format!("a chunk is damaged: {error}"));
+            if let Some(chunk) = self.decoder.take().map_err(damaged)? {
+                match chunk.range.as_ref().map(|range| range.upto.clone()) {
+                    Some(Some(upto)) if upto > self.reached => self.reached = upto,
+                    Some(_) => _ = self.repeated.get_or_insert(0),
+                    None => {}
+                }
+                return Ok(Some(chunk));
             }
-            if let Some(range) = chunk.range {
-                is_first_pass = reached.is_some() && range.upto > reached;
-                reached = range.upto.and_then(|upto| Some(upto.max(reached?)));
+            let read = Request::Read { node, ticket, offset: self.offset };
+            let part = insist(cluster, read, Bytes::new()).await?;
+            if part.is_empty() {
+                let early = || Refused("the snapshot ends early".into());
+                return self.decoder.is_empty().then_some(None).ok_or_else(early);
             }
-        }
-        if repeated > REPEATED_BYTES_MAX + 4 * (offset - repeated) {
-            return Err(Refused("it changes faster than it can be read".into()));
+            self.decoder.push(&part);
+            self.offset += part.len() as u64;
+            meter.add(0, part.len() as u64);
+            let Some(repeated) = &mut self.repeated else {
+                meter.pace(part.len()).await;
+                continue;
+            };
+            *repeated += part.len() as u64;
+            // A node of release 0.1.2 goes on for as long as rows change.
+            if !is_increment && *repeated > REPEATED_BYTES_MAX + 4 * (self.offset - *repeated) {
+                return Err(Refused("it changes faster than it can be read".into()));
+            }
         }
     }
 }
@@ -333,27 +443,40 @@ pub(super) async fn look(cluster: &impl Cluster, restoration: &Restoration) -> O
     parsed(&insist(cluster, Request::Look, encoded(restoration)).await?)
 }
 
-/// Empties or creates a group, and fills it with `parts`.
-pub async fn upload(
-    cluster: &impl Cluster,
-    (restoration, replaces): (&Restoration, bool),
-    meter: &Meter,
-    mut parts: mpsc::Receiver<Bytes>,
-) -> Outcome<()> {
-    let begin = Request::Begin { replaces, label: label(restoration.name()) };
-    let Seed { node, group, replica } =
-        parsed(&insist(cluster, begin, encoded(restoration)).await?)?;
-    let mut offset = 0;
-    while let Some(part) = parts.recv().await {
-        let (write, within) = (
-            Request::Write { node, group, replica, offset },
-            if offset == 0 { DELETION_MAX } else { RETRY_MAX },
-        );
-        retried(within, || cluster.ask(write.clone(), part.clone())).await?;
-        offset += part.len() as u64;
-        meter.add(0, part.len() as u64);
+/// A group that awaits its snapshot.
+pub struct Upload {
+    seed: Seed,
+    offset: u64,
+}
+
+impl Upload {
+    /// Empties or creates it.
+    pub async fn begin(
+        cluster: &impl Cluster,
+        restoration: &Restoration,
+        replaces: bool,
+    ) -> Outcome<Self> {
+        let begin = Request::Begin { replaces, label: label(restoration.name()) };
+        Ok(Self { seed: parsed(&insist(cluster, begin, encoded(restoration)).await?)?, offset: 0 })
     }
-    Ok(())
+
+    /// Sends the next chunk. The group starts after the one with the cut.
+    pub async fn send(
+        &mut self,
+        cluster: &impl Cluster,
+        chunk: Chunk,
+        meter: &Meter,
+    ) -> Outcome<()> {
+        let (Seed { node, group, replica }, frame) = (self.seed, frames::encode(chunk));
+        for part in frame.chunks(PART_BYTES_MAX) {
+            let write = Request::Write { node, group, replica, offset: self.offset };
+            let within = if self.offset == 0 { DELETION_MAX } else { RETRY_MAX };
+            retried(within, || cluster.ask(write.clone(), frame.slice_ref(part))).await?;
+            self.offset += part.len() as u64;
+            meter.add(0, part.len() as u64);
+        }
+        Ok(())
+    }
 }
 
 /// Runs `step` for each item, `at_once` at a time. The first error ends it.

@@ -113,6 +113,18 @@ impl GroupHandle {
         }
     }
 
+    /// The group's last restore or recovery, as new as [`Self::read_stale`]. A service that keeps something of the group elsewhere
+    /// stores this with it, and builds it again when it differs. A replica of release 0.1.2 answers `None`.
+    ///
+    /// # Errors
+    /// No replica answers within 5 s.
+    ///
+    /// # Cancellation
+    /// Dropping the future is safe.
+    pub async fn last_restore(&self) -> Result<Option<crate::Restore>, ReadError> {
+        Ok(self.page(Cursor::default(), LogIndex::new(1)).await?.last_gap.map(Into::into))
+    }
+
     /// Waits until an entry is applied. The machine is not asked anything.
     pub(super) async fn await_applied(&self, index: LogIndex) {
         while self.page(Cursor::default(), index).await.is_err() {

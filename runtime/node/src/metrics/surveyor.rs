@@ -87,7 +87,8 @@ async fn run(parts: Arc<NodeParts>, last: LastHealth) {
                 .groups
                 .iter()
                 .filter(|(id, it)| !it.has_quorum && !is_only_hidden(**id, lacks_answers))
-                .count(),
+                .count()
+                + health.lost_partitions().len(),
             health.groups.keys().filter(|group| is_refusing(**group)).count(),
         ];
         // A node that is no member any more sees nobody, and has nothing to say about the cluster.

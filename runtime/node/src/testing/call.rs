@@ -295,6 +295,10 @@ impl State for TrackedState<'_> {
         self.state.file_lengths()
     }
 
+    fn last_restore(&self) -> Option<crate::Restore> {
+        self.state.last_restore()
+    }
+
     fn key_bytes_max(&self) -> usize {
         self.state.key_bytes_max()
     }

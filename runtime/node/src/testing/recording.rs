@@ -143,6 +143,10 @@ impl StateMachine for RecordedMachine {
         self.inner.after_restore(state, at)
     }
 
+    fn is_disposable_row(&self, key: &[u8]) -> bool {
+        self.inner.is_disposable_row(key)
+    }
+
     fn compares_row(&self, key: &[u8]) -> bool {
         self.inner.compares_row(key)
     }

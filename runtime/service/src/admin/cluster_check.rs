@@ -22,8 +22,9 @@ use crate::cluster::wording;
 
 pub(crate) async fn check(
     State(node): State<Node>,
-    Query(query): Query<Vec<(String, String)>>,
+    Query(mut query): Query<Vec<(String, String)>>,
 ) -> Answer {
+    let needs_zones = query.extract_if(.., |(key, _)| key == "zones").count() > 0;
     let without = match without_in(&query, node.id().get()) {
         Ok(without) => without,
         Err(rule) => return (StatusCode::BAD_REQUEST, rule),
@@ -59,7 +60,13 @@ pub(crate) async fn check(
     };
     let seen = view.health.unwrap_or_default();
     match without.is_empty() {
-        true => with_lines(with_damage(answer, &damaged), &seen.node_troubles()),
+        true => {
+            let answer = with_lines(with_damage(answer, &damaged), &seen.node_troubles());
+            with_zones(answer, &health, needs_zones)
+        }
+        false if needs_zones => {
+            (StatusCode::BAD_REQUEST, "give `without` or `zones`, not both\n".into())
+        }
         false if answer.0 == StatusCode::OK => answer,
         false => with_lines(answer, &seen.unheard_line()),
     }
@@ -92,6 +99,17 @@ fn outages_without(
     lines.map(|(what, count)| format!("  groups would {what}: {count}\n")).collect()
 }
 
+/// Adds to a "safe" whether any one zone may fail. That is a condition only if it `is_needed`: two zones can never meet it.
+fn with_zones(answer: Answer, health: &polyraft::ClusterHealth, is_needed: bool) -> Answer {
+    let (StatusCode::OK, text) = &answer else { return answer };
+    match (super::zone_check::any_zone_may_fail(health), is_needed) {
+        (None, false) => answer,
+        (None, true) => not_now("all nodes are in one zone: set `labels.zone` in their files\n"),
+        (Some(Err(lines)), true) => not_now(&lines),
+        (Some(Ok(lines) | Err(lines)), _) => (StatusCode::OK, format!("{text}{lines}")),
+    }
+}
+
 /// Adds the nodes with known damage to whatever else is wrong.
 fn with_damage(answer: Answer, damaged: &BTreeSet<u64>) -> Answer {
     if damaged.is_empty() {
@@ -120,7 +138,7 @@ fn without_in(query: &[(String, String)], own: u64) -> Result<BTreeSet<u64>, Str
     let mut without = BTreeSet::new();
     for (key, value) in query {
         if key != "without" {
-            return Err(format!("{key:?} is unknown: the only parameter is `without`\n"));
+            return Err(format!("{key:?} is unknown: the parameters are `without` and `zones`\n"));
         }
         for node in value.split(',') {
             let id =
@@ -157,7 +175,10 @@ fn verdict(view: &ClusterView, without: &BTreeSet<u64>, risks: String) -> Answer
             not_now(&format!("not every node answers ({absent})\n"))
         }
         (true, true, _) => (StatusCode::OK, "safe: every group has all of its replicas\n".into()),
-        (true, false, _) if health.groups().any(|(_, group)| !group.takes_writes()) => {
+        (true, false, _)
+            if !health.lost.is_empty()
+                || health.groups().any(|(_, group)| !group.takes_writes()) =>
+        {
             not_now(&format!("some groups take no writes\n{troubles}"))
         }
         (true, false, _) => not_now(&format!("some groups lack replicas\n{troubles}")),

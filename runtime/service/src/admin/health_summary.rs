@@ -69,14 +69,18 @@ impl HealthSummary {
         at_risk.sort_by_key(|(id, group)| {
             (group.has_quorum, outage(id).is_none(), **id != REGISTRY_GROUP)
         });
+        let lost = health.lost_partitions();
         Self {
             has_registry: health.registry.is_some(),
             is_confirmed: health.is_confirmed,
             age_ms: health.age.map(|age| age.as_millis()),
             nodes: health.nodes.iter().map(row).collect(),
-            groups_without_quorum: groups().filter(|group| !group.has_quorum).count(),
+            groups_without_quorum: groups().filter(|group| !group.has_quorum).count() + lost.len(),
             groups_lacking_replicas: groups().filter(|group| group.lacks_replicas()).count(),
-            groups_at_risk: at_risk.into_iter().take(GROUPS_LISTED_MAX).map(group_row).collect(),
+            groups_at_risk: (lost.into_iter().map(GroupRow::of_lost))
+                .chain(at_risk.into_iter().map(group_row))
+                .take(GROUPS_LISTED_MAX)
+                .collect(),
         }
     }
 }
@@ -89,6 +93,17 @@ impl NodeRow {
 }
 
 impl GroupRow {
+    fn of_lost(title: String) -> Self {
+        Self {
+            name: format!("{title} (lost)"),
+            group: title,
+            has_quorum: false,
+            outage: None,
+            live: 0,
+            asked: 0,
+        }
+    }
+
     fn of(
         registry: Option<&Registry>,
         (id, group): (&GroupId, &GroupHealth),
@@ -98,11 +113,12 @@ impl GroupRow {
         let title = registry.and_then(|it| wording::partition_title(it, *id));
         Self {
             group: id.get().to_string(),
-            name: title.unwrap_or_else(|| name.to_owned()),
+            name: title.unwrap_or_else(|| name.to_owned())
+                + if group.awaits_restore { " (restore unfinished)" } else { "" },
             has_quorum: group.has_quorum,
             outage: outage.cloned(),
             live: group.live.len(),
-            asked: group.asked.len(),
+            asked: group.asked.len().max(group.voters_asked),
         }
     }
 }

@@ -61,6 +61,8 @@ struct DescribeQuery {
 #[serde(deny_unknown_fields)]
 struct Removal {
     epoch: Option<u64>,
+    #[serde(default)]
+    accept_data_loss: bool,
 }
 
 async fn list(
@@ -163,14 +165,16 @@ async fn remove(
     Extension(kinds): Extension<Kinds>,
     Path(name): Path<String>,
     query: RawQuery,
-    Json(Removal { epoch }): Json<Removal>,
+    Json(Removal { epoch, accept_data_loss }): Json<Removal>,
 ) -> Outcome {
     refuse_query(query)?;
     let registry = current(&node).await?;
     let Some(topic) = registry.topic(&name) else {
         return Ok(format!("there is no topic {name:?}: nothing to delete\n"));
     };
-    kinds.check(topic.kind(), &registry, TopicAction::Delete).map_err(conflict)?;
+    let is_forced = accept_data_loss && name.starts_with("__");
+    let action = if is_forced { TopicAction::ForceDelete } else { TopicAction::Delete };
+    kinds.check(topic.kind(), &registry, action).map_err(conflict)?;
     changed(&node, "", node.delete_topic(topic.id(), epoch.unwrap_or(topic.epoch())).await).await?;
     Ok(format!("topic {name:?} is deleted\n"))
 }

@@ -73,6 +73,9 @@ pub struct HealthView {
     /// The running nodes whose log's or state's disk is stalled or full.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub stalled: BTreeSet<u64>,
+    /// The partitions that their topics lack, each as `TOPIC/INDEX`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lost: Vec<String>,
 }
 
 /// Whether and how one node runs.
@@ -130,6 +133,12 @@ pub struct GroupView {
     pub needs_witness: bool,
     /// Whether fewer replicas are live than were asked for.
     pub lacks_replicas: bool,
+    /// The voters that it should have beyond `asked`, and that have no node.
+    #[serde(default)]
+    pub unplaced: usize,
+    /// Whether a restore has emptied it, and has not filled it yet.
+    #[serde(default)]
+    pub awaits_restore: bool,
 }
 
 impl ClusterView {
@@ -316,6 +325,7 @@ impl HealthView {
             nodes: nodes.collect(),
             registry: keyspaces.remove(&REGISTRY_GROUP.get()),
             keyspaces,
+            lost: health.lost_partitions(),
             deleting: deleted.map(|(id, record)| (id.get(), holders(record))).collect(),
             ..own
         }
@@ -384,6 +394,12 @@ impl HealthView {
             (group.has_quorum, group.needs_witness, group.outage.is_none())
         });
         let sentence = |(id, group): (u64, &GroupView)| {
+            if group.awaits_restore {
+                return format!(
+                    "{} serves nothing: its restore is unfinished. If that was interrupted, repeat it",
+                    group.label(id)
+                );
+            }
             if group.is_unseen {
                 return format!(
                     "{} is partly hidden from this node by a faulty link, or a node that does not answer",
@@ -404,10 +420,17 @@ impl HealthView {
             let needed = if needed.is_empty() { &group.asked } else { needed };
             match needed.is_empty() {
                 true => format!("{name} {what}: no replica serves"),
+                false if group.has_quorum && group.unplaced > 0 => format!(
+                    "{name} {what}: it asks for {} voters, and is live on {live}; `polyraft balance --dry-run` shows whether a node can take more",
+                    group.asked.len() + group.unplaced
+                ),
                 false => format!("{name} {what}: live on {live}, of {}", wording::nodes(needed)),
             }
         };
-        troubled.into_iter().map(sentence).collect()
+        let lost = self.lost.iter().map(|title| {
+            format!("partition {title} is lost: `polyraft cluster restore` brings it back from a backup, and `polyraft cluster recreate` empty")
+        });
+        lost.chain(troubled.into_iter().map(sentence)).collect()
     }
 
     /// Lines on the faulty links and disks of running nodes; empty if there are none.
@@ -477,6 +500,8 @@ impl GroupView {
             has_quorum: group.has_quorum,
             needs_witness: false,
             lacks_replicas: group.lacks_replicas(),
+            unplaced: group.voters_asked.saturating_sub(group.asked.len()),
+            awaits_restore: group.awaits_restore,
         }
     }
 

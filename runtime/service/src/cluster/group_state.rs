@@ -60,7 +60,8 @@ pub struct GroupState {
     /// Whether a replica has damage that fails reads, as of this node's last survey.
     #[serde(default)]
     pub is_damaged: bool,
-    /// Whether its leader reports a voter that is not in sync, or the last survey has found one bypassed.
+    /// Whether its leader reports a voter that is not in sync, the last survey has found one bypassed, or it has fewer than
+    /// were asked for.
     pub is_under_replicated: bool,
     /// Whether it has a leader, and a desired learner is not in sync.
     #[serde(default)]
@@ -152,7 +153,8 @@ impl GroupState {
             is_damaged: surveyed.is_some_and(|it| !it.damaged.is_empty()),
             is_under_replicated: led
                 .as_ref()
-                .is_some_and(|led| led.is_under_replicated() || led.voters().any(is_bypassed)),
+                .is_some_and(|led| led.is_under_replicated() || led.voters().any(is_bypassed))
+                || assignment.voters.len() < registry.voters_asked(group),
             is_learner_behind: assignment.learners.iter().any(is_behind),
             is_moving: !registry.groups().get(&group)?.is_settled,
             is_misplaced: spread.is_some_and(|spread| !meets(registry, &assignment, spread)),

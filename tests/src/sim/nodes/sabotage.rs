@@ -182,6 +182,15 @@ impl Sabotage {
         Self::Code(Mutation::BackupUnconfirmed),
     ];
 
+    const OF_BACKUPS: &[Self] = &[
+        Self::Code(Mutation::MomentUnchecked),
+        Self::Code(Mutation::PinnedRowsOverwritten),
+        Self::Code(Mutation::RestoredOneByOne),
+        Self::Code(Mutation::PrunedAfterLoss),
+        Self::Code(Mutation::ZonesIgnored),
+        Self::Service(ServiceMutation::LostOffsetsReused),
+    ];
+
     /// The variants that a workload must catch.
     pub fn of(workload: Workload) -> &'static [Self] {
         use Sabotage::*;
@@ -237,6 +246,7 @@ impl Sabotage {
             ],
             Workload::Topics => Self::OF_TOPICS,
             Workload::Files => &[Code(Mutation::FileTailOmitted)],
+            Workload::Backups => Self::OF_BACKUPS,
             Workload::Disasters => Self::OF_DISASTERS,
             Workload::Comparisons => &[Code(Mutation::EntriesMixed)],
             Workload::Damage => Self::OF_DAMAGE,

@@ -8,6 +8,7 @@
 //!
 //! Clients reach every node that runs, also one that is cut off from the others.
 
+pub(super) mod backups;
 mod clients;
 mod etcd;
 mod kafka;

@@ -90,6 +90,9 @@ impl Replica {
     /// Returns false if the store has failed.
     fn flush(&mut self, is_in_parts: bool) -> bool {
         let Some(flush) = self.executor.state().freeze() else { return true };
+        self.sender
+            .iter_mut()
+            .for_each(|it| it.before_flush(GROUP, flush.writes.keys(), &self.store));
         loop {
             let step = match is_in_parts {
                 true => self.store.flush_part(&flush),
@@ -310,21 +313,20 @@ fn a_snapshot_that_does_not_fit_gives_its_room_back() {
 }
 
 #[test]
-fn a_snapshot_that_never_catches_up_fails() {
+fn a_snapshot_ends_although_the_group_appends_faster() {
     let (mut log, mut leader, follower) = pair();
     // More files than one chunk takes.
     let commands = Vec::from_iter((0..300).map(|file| command(APPEND, file, b"x")));
     let data = batch::encode(1, [Unit { atomic: false, commands }].iter());
     log.push(REMOVE, 0, b"");
     leader.begin_snapshot(&follower);
-    let error = (1..400).find_map(|index| {
+    let cut = (1..400).find_map(|index| {
         let (index, data) = (LogIndex::new(index), data.clone());
         leader.executor.apply(&LogEntry { index, data, ..log.entries[0].0.clone() }).unwrap();
         assert!(leader.flush(false));
-        leader.sender.as_mut().unwrap().next(GROUP, &leader.store).err()
+        leader.sender.as_mut().unwrap().next(GROUP, &leader.store).unwrap().1
     });
-    let error = polyraft_core::error::with_causes(&error.expect("it has a bound"));
-    assert!(error.contains("appends faster than they are copied"), "{error}");
+    assert!(cut.is_some_and(|(index, _)| index.get() < 20), "{cut:?}");
 }
 
 /// Gives a group a file 0 of four blocks, and returns that as it is on the disk.

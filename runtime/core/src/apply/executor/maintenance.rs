@@ -13,10 +13,13 @@ use crate::limits::STATE_KEY_RESERVED;
 use crate::maintenance::proto::{Hashed, Restored, Version};
 use crate::mutation::Mutation;
 use crate::ports::files::{DATA_BYTES, piece_key, piece_of};
+use crate::ports::state_machine::Restore;
 use crate::ports::state_machine::{ApplyContext, ApplyError, State, StateError};
 
 /// The least key of a machine.
 const FIRST_KEY: &[u8] = &[STATE_KEY_RESERVED + 1];
+/// A state with more rows holds data, whatever they are.
+const DISPOSABLE_ROWS_MAX: usize = 4_096;
 /// Jobs that wait for an entry. One more drops the oldest.
 const WAITING_MAX: usize = 4;
 
@@ -38,7 +41,9 @@ impl Executor {
             return Ok(false);
         };
         let applied = self.applied();
-        if let Some(own) = self.machine.own_storage().filter(|own| own.durable().get() == mark.from)
+        // Entry 1 has no command, so a group that is made anew, and empty, goes on from there.
+        if let Some(own) =
+            self.machine.own_storage().filter(|own| own.durable().get().max(1) == mark.from.max(1))
         {
             own.persist(applied).map_err(ApplyFault::Persist)?;
             self.own_durable = Some(applied);
@@ -47,12 +52,19 @@ impl Executor {
         Ok(true)
     }
 
+    /// The restore that the next entry will tell the machine of.
+    pub(super) fn untold_restore(&self) -> Option<Restore> {
+        let mark = self.pending.as_ref()?.restored.as_ref()?;
+        Some(Restore::new(LogIndex::new(mark.from), self.applied()))
+    }
+
     /// Tells the machine that its state was restored, if this is the first entry since.
     #[cold]
     pub(super) fn before_entry(&mut self, entry: &LogEntry) -> Result<(), ApplyFault> {
         let mark = self.pending.as_mut().and_then(|pending| pending.restored.take());
         let Some(Restored { from, time_ms, command }) = mark else { return Ok(()) };
         self.advance_time(time_ms);
+        self.state.last_restore = Some(Restore::new(LogIndex::new(from), entry.index.prev()));
         let (group, time_ms, index, term) = (self.group, self.time_ms, entry.index, entry.term);
         let at = ApplyContext { group, index, term, sub_index: 0, time_ms };
         // Every cluster that restores has long keys, and imported rows may need them.
@@ -100,12 +112,14 @@ impl Executor {
         Version { index: index.get(), term: term.get(), time_ms: self.time_ms }
     }
 
-    /// Whether the machine is known to have stored nothing.
+    /// Whether the machine is known to have stored nothing that a restore must leave alone.
     pub fn is_empty(&self) -> bool {
         let mut is_empty = !self.has_own_storage() || self.time_ms == 0;
-        let scanned = self.state.scan_keys(Included(FIRST_KEY), Unbounded, false, &mut |_, _| {
-            is_empty = false;
-            false
+        let mut rows = 0;
+        let scanned = self.state.scan_keys(Included(FIRST_KEY), Unbounded, false, &mut |key, _| {
+            rows += 1;
+            is_empty &= rows <= DISPOSABLE_ROWS_MAX && self.machine.is_disposable_row(key);
+            is_empty
         });
         is_empty && scanned.is_ok() && self.state.file_lengths().is_ok_and(|it| it.is_empty())
     }

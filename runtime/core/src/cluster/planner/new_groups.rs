@@ -69,7 +69,7 @@ fn add(layout: &mut Layout<'_>, rule: usize, topic: usize) -> Result<(), Placeme
     Ok(())
 }
 
-fn tier(node: &Node) -> Option<u8> {
+pub fn tier(node: &Node) -> Option<u8> {
     let is_usable = !node.is_dead() && node.room > 0 && !node.is_over(DISK_REFUSED_PERCENT, 0);
     let flaws = [!node.is_up(), node.is_over(DISK_TARGET_PERCENT, 0), node.is_draining];
     is_usable.then(|| flaws.into_iter().fold(0, |tier, flaw| tier * 2 + u8::from(flaw)))

@@ -63,7 +63,8 @@ impl Registry {
         let (before, open) = (self.before(group)?, self.changes.get(&group)?.clone());
         // A rule or leader that a caller has chosen since then stays.
         self.change_layout(group, |layout| {
-            layout.learners = open.layout.learners;
+            (layout.learners, layout.voters_asked) =
+                (open.layout.learners, open.layout.voters_asked);
             if layout.rule == Rule::Pinned || before == Placement::Everywhere {
                 layout.rule = open.layout.rule;
             }

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     GroupRecord, Layout, NodeRecord, NodeState, Placement, REGISTRY_GROUP, Refusal, Registry,
-    ReplicaRecord, ReplicaState, Rule, StoredGroup,
+    ReplicaRecord, ReplicaState, Restoration, StoredGroup,
 };
-use crate::cluster::cluster_version::WITH_BACKUPS;
+use crate::cluster::cluster_version::{WITH_BACKUPS, WITH_MOMENTS};
 use crate::cluster::topic::{PartitionName, Topic};
 use crate::entry::Member;
 use crate::ids::{GroupId, NodeId, ReplicaId};
@@ -16,102 +16,6 @@ use crate::mutation::Mutation;
 const NUMBERS_SKIPPED: u64 = 1 << 32;
 /// Directories that are remembered for each node.
 const GIVEN_UP_MAX: usize = 16;
-
-/// A group as a backup describes it. Every replica of a group of this name is retired, and a new one awaits the backup.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Restoration {
-    /// The id that a new group gets, if that is free; else 0.
-    pub(crate) group: GroupId,
-    pub(crate) name: String,
-    pub(crate) placement: Placement,
-    /// Its `source` names the backup.
-    pub(crate) layout: Layout,
-    pub(crate) topic: Option<Topic>,
-    /// Of the group that has the name, as the caller saw it; 0 if there is none.
-    pub(crate) generation: u64,
-    /// One of these receives the backup.
-    pub(crate) running: BTreeSet<NodeId>,
-}
-
-impl Restoration {
-    /// A group on every node. `source` tells its backup from others.
-    pub fn new(group: GroupId, name: String, source: u64) -> Self {
-        let (placement, layout) = (Placement::Everywhere, Layout { source, ..Layout::default() });
-        let (topic, generation, running) = Default::default();
-        Self { group, name, placement, layout, topic, generation, running }
-    }
-
-    /// With the placement and the topic that the group had in `registry`.
-    #[must_use]
-    pub fn as_in(self, registry: &Registry) -> Self {
-        let Some(record) = registry.groups.get(&self.group) else { return self };
-        let (source, seed, first_new_learner) =
-            (self.layout.source, ReplicaId::new(0), ReplicaId::new(0));
-        let layout = Layout { source, seed, first_new_learner, ..registry.layout(self.group) };
-        let topic = registry.partition_of(self.group).map(|(topic, _)| topic.clone());
-        Self { placement: record.placement.clone(), layout, topic, ..self }
-    }
-
-    /// Under another name and id. A partition leaves its topic, and keeps its spread.
-    #[must_use]
-    pub fn renamed(mut self, name: String) -> Self {
-        if let Some(topic) = self.topic.take().filter(|_| self.layout.rule == Rule::Topic) {
-            self.layout.rule = Rule::Own(Box::new(topic.config.spread));
-        }
-        Self { group: GroupId::new(0), name, ..self }
-    }
-
-    /// The group's name.
-    pub fn name(&self) -> &str {
-        &self.name
-    }
-
-    /// What tells its backup from others.
-    pub fn source(&self) -> u64 {
-        self.layout.source
-    }
-
-    /// A node that has joined `registry`, is to get a replica, and is not `running`. Without it the group would have one voter.
-    pub fn awaits(&self, registry: &Registry, running: &BTreeSet<NodeId>) -> Option<NodeId> {
-        let existing = registry.group_named(&self.name).map(|it| &registry.groups[&it].placement);
-        let is_meant = |node: &NodeId| match existing.unwrap_or(&self.placement) {
-            Placement::Nodes(nodes) => nodes.contains(node),
-            Placement::Everywhere => true,
-        };
-        let joined = registry.nodes.iter().filter(|(_, it)| it.is_member() && it.data != 0);
-        joined.map(|(node, _)| *node).find(|node| is_meant(node) && !running.contains(node))
-    }
-
-    /// Its topic, if that is new to `registry` and asks for more voters than there are nodes.
-    pub fn oversized_topic(&self, registry: &Registry) -> Option<&Topic> {
-        let nodes = registry.nodes.values().filter(|it| it.is_member()).count();
-        let topic = self.topic.as_ref().filter(|it| registry.topic_by_id(it.id).is_none());
-        topic.filter(|it| usize::from(it.config.spread.voters) > nodes)
-    }
-
-    /// For `registry` as it is now. If the group's nodes are not all `running`, it goes to as many of those with the fewest replicas.
-    #[must_use]
-    pub fn fitted(mut self, registry: &Registry, mut running: BTreeSet<NodeId>) -> Self {
-        let has_joined = |node: &NodeRecord| node.is_member() && node.data != 0;
-        running.retain(|node| registry.nodes.get(node).is_some_and(has_joined));
-        if let Placement::Nodes(nodes) = &mut self.placement
-            && !nodes.is_subset(&running)
-        {
-            let voters = nodes.difference(&self.layout.learners).count().max(1);
-            let mut others: Vec<NodeId> = running.iter().copied().collect();
-            others.sort_by_key(|node| registry.index.replicas.get(node).map(|counts| counts.1));
-            *nodes = others.into_iter().take(voters).collect();
-            let Layout { rule, source, .. } = self.layout;
-            self.layout = Layout { rule, source, ..Layout::default() };
-        }
-        let existing = registry.group_named(&self.name);
-        Self {
-            generation: existing.map_or(0, |it| registry.groups[&it].generation),
-            running,
-            ..self
-        }
-    }
-}
 
 /// What is left after the loss of a quorum.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -164,7 +68,10 @@ impl Registry {
         if index.is_none_or(|index| topic.group_name(index) != *name) {
             return Err(Refusal::BadName);
         }
-        if self.topic(&topic.name).is_some_and(|other| other.id != topic.id) {
+        if self.raised_to >= WITH_MOMENTS && super::topics::check_topic(topic).is_err() {
+            return Err(Refusal::BadName);
+        }
+        if restoration.other_topic(self).is_some_and(|it| it.epoch != restoration.replaced_epoch) {
             return Err(Refusal::OtherTopic);
         }
         self.still_serves(name).map_or(Ok(()), |node| Err(Refusal::BeingDeleted(node)))
@@ -172,7 +79,8 @@ impl Registry {
 
     pub(super) fn restore(&mut self, restoration: Restoration) -> Result<GroupId, Refusal> {
         self.check_restoration(&restoration)?;
-        let Restoration { group, name, placement, layout, topic, generation, running } =
+        let replaced = restoration.other_topic(self).map(|other| (other.id, other.epoch));
+        let Restoration { group, name, placement, layout, topic, generation, running, .. } =
             restoration;
         let existing = self.group_named(&name);
         if existing.map_or(0, |it| self.groups[&it].generation) != generation {
@@ -183,7 +91,13 @@ impl Registry {
         let group = existing.unwrap_or_else(|| if is_free { group } else { self.free_id() });
         let source = layout.source;
         let (record, layout) = match existing {
-            Some(_) => (self.groups[&group].clone(), self.layout(group)),
+            Some(_) if !restoration.is_placed_anew => {
+                (self.groups[&group].clone(), self.layout(group))
+            }
+            Some(_) => {
+                self.check(group, &placement)?;
+                (GroupRecord { placement, ..self.groups[&group].clone() }, layout)
+            }
             None => {
                 (self.check(group, &placement).map(|()| empty_record(name, placement))?, layout)
             }
@@ -196,6 +110,8 @@ impl Registry {
             nodes.get(group.get() as usize % nodes.len().max(1)).ok_or(Refusal::NoNodes(group))?;
         let node = layout.leader.filter(|leader| nodes.contains(leader)).unwrap_or(*any);
 
+        replaced.map_or(Ok(()), |(id, epoch)| self.delete_topic(id, epoch))?;
+        let placement = record.placement.clone();
         if existing.is_none() {
             self.next_group = if is_free { self.next_group } else { group.next() };
             self.set_group(group, Some(record));
@@ -206,22 +122,46 @@ impl Registry {
         self.change_group(group, |record| {
             record.replicas.values_mut().for_each(|it| it.state = ReplicaState::Retired);
             record.replicas.insert(seed, desired(node, data));
+            record.placement = placement;
             (record.first, record.is_settled) = (Vec::new(), false);
         });
         let first_new_learner = seed;
         self.change_layout(group, |it| *it = Layout { source, seed, first_new_learner, ..layout });
         self.plan(group);
-        topic.into_iter().for_each(|topic| self.restore_topic(topic));
+        if let Some(topic) = topic {
+            self.restore_topic(topic, restoration.settings);
+        }
         Ok(group)
     }
 
-    /// A topic that exists keeps its configuration.
-    fn restore_topic(&mut self, topic: Topic) {
-        let (known, partitions) = (self.topics.get(&topic.id).cloned(), topic.partitions);
-        if known.as_ref().is_none_or(|known| known.partitions < partitions) {
-            let topic = Topic { epoch: self.revision + 1, partitions, ..known.unwrap_or(topic) };
-            self.set_topic(topic.id, Some(topic));
+    /// A topic that exists keeps its configuration, but for `settings`.
+    fn restore_topic(&mut self, saved: Topic, settings: BTreeMap<String, String>) {
+        let known = self.topics.get(&saved.id);
+        let mut topic = known.unwrap_or(&saved).clone();
+        topic.partitions = topic.partitions.max(saved.partitions);
+        topic.config.settings.extend(settings);
+        if known != Some(&topic) {
+            self.set_topic(topic.id, Some(Topic { epoch: self.revision + 1, ..topic }));
         }
+    }
+
+    /// What gives up the groups that have no replica but on a `dead` node; `None` unless a partition is among them.
+    /// Other groups can be removed one by one, or wait for the node.
+    #[doc(hidden)]
+    pub fn loss_of(&self, dead: NodeId) -> Option<Recovery> {
+        let is_lost = |record: &GroupRecord| {
+            !record.is_removed
+                && !record.replicas.is_empty()
+                && record.replicas.values().all(|it| it.node == dead)
+        };
+        let lost = self.groups.iter().filter(|(id, it)| **id != REGISTRY_GROUP && is_lost(it));
+        let lost = BTreeSet::from_iter(lost.map(|(id, _)| *id));
+        let dead = [(dead, self.nodes.get(&dead)?.data)].into();
+        lost.iter().any(|it| self.partition_of(*it).is_some()).then(|| Recovery {
+            dead,
+            lost,
+            ..Recovery::default()
+        })
     }
 
     /// Never refuses: a recovered registry applies it before anybody can ask.

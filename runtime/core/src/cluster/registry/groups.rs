@@ -16,6 +16,7 @@ impl Registry {
     pub(super) fn plan_all(&mut self) {
         let groups: Vec<GroupId> = self.groups.keys().copied().collect();
         groups.into_iter().for_each(|group| self.plan(group));
+        self.fit_topics();
         self.finish_leaving();
     }
 
@@ -281,7 +282,7 @@ impl Registry {
         }
         self.place(group, placement, None, is_forced);
         self.change_layout(group, |layout| {
-            (layout.rule, layout.learners) = (Rule::Pinned, BTreeSet::new())
+            (layout.rule, layout.learners, layout.voters_asked) = (Rule::Pinned, BTreeSet::new(), 0)
         });
         self.plan(group);
         Ok(())

@@ -102,7 +102,10 @@ impl Registry {
     }
 
     pub(super) fn set_topic(&mut self, id: TopicId, topic: Option<Topic>) {
-        if let Some(before) = self.topics.remove(&id) {
+        // The topic that replaces it may have come first.
+        if let Some(before) = self.topics.remove(&id)
+            && self.index.topics.get(&before.name) == Some(&id)
+        {
             self.index.topics.remove(&before.name);
         }
         if let Some(topic) = topic {

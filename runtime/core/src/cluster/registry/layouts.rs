@@ -8,7 +8,7 @@ use super::{
     GroupRecord, NodeState, Placement, REGISTRY_GROUP, REPLICAS_MAX, Refusal, Registry,
     ReplicaRecord, ReplicaState,
 };
-use crate::cluster::cluster_version::WITH_SESSIONS;
+use crate::cluster::cluster_version::{WITH_MOMENTS, WITH_SESSIONS};
 use crate::cluster::placement::{Assignment, NodeLabels, Spread};
 use crate::entry::Member;
 use crate::ids::{GroupId, NodeId, ReplicaId};
@@ -40,6 +40,8 @@ pub(crate) struct Layout {
     pub(crate) source: u64,
     /// The replica that receives that backup, until the group is settled; else 0.
     pub(crate) seed: ReplicaId,
+    /// Of a group on named nodes, once a removal or a restore has left it with fewer; else 0.
+    pub(crate) voters_asked: u8,
 }
 
 /// What a node's configuration says about its share of the replicas.
@@ -72,6 +74,18 @@ pub enum LayoutCommand {
     Pause,
     /// It also takes back the moves that are under way.
     Cancel,
+    /// A node leaves, and the planner has chosen where its groups go. Needs cluster version 13.
+    RemoveNode(Removal),
+}
+
+/// A checked removal of a node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Removal {
+    pub(crate) node: NodeId,
+    pub(crate) is_dead: bool,
+    pub(crate) is_forced: bool,
+    pub(crate) running: BTreeSet<NodeId>,
+    pub(crate) planned: BTreeMap<GroupId, Assignment>,
 }
 
 impl Registry {
@@ -175,6 +189,10 @@ impl Registry {
                 self.profiles.insert(node, profile);
                 let generation = self.revision + 1;
                 self.change_node(node, |record| record.generation = generation);
+                self.fit_topics();
+            }
+            LayoutCommand::RemoveNode(Removal { node, is_dead, is_forced, running, planned }) => {
+                self.remove_node(node, is_dead, Some((&running, is_forced)), &planned)?;
             }
             LayoutCommand::AddGroup(name, spread, assignment) => {
                 self.check_new_name(&name)?;
@@ -236,10 +254,13 @@ impl Registry {
         self.check_generation(group, generation)?;
         let from = self.assignment(group).unwrap_or_default();
         let moves = (&from.voters, &from.learners) != (&to.voters, &to.learners);
-        if self.is_paused
-            || self.changes.contains_key(&group)
-            || moves && self.spread(group).is_none()
-        {
+        let is_everywhere = self.groups[&group].placement == Placement::Everywhere;
+        let is_refilled =
+            from.voters.is_subset(&to.voters) && to.voters.len() <= self.voters_asked(group);
+        let may_move = self.spread(group).is_some()
+            || self.raised_to >= WITH_MOMENTS
+                && (is_everywhere || is_refilled || self.repairs_pinned(group));
+        if self.is_paused || self.changes.contains_key(&group) || moves && !may_move {
             return Err(Refusal::Outdated);
         }
         if moves {
@@ -252,6 +273,10 @@ impl Registry {
             (layout.learners, layout.leader) = (to.learners.clone(), to.leader);
         });
         self.plan(group);
+        if is_everywhere && self.raised_to >= WITH_MOMENTS {
+            // This keeps the desired replicas, and fills up when a node leaves.
+            self.change_group(group, |record| record.placement = Placement::Everywhere);
+        }
         Ok(())
     }
 
@@ -260,11 +285,17 @@ impl Registry {
         let group = REGISTRY_GROUP;
         let is_current = self.groups.get(&group).is_some_and(|it| it.generation == generation);
         let is_free = !self.is_paused && !self.changes.contains_key(&group);
-        if !is_current || !is_free || to.voters.len() != REPLICAS_MAX {
+        let is_newest = self.raised_to >= WITH_MOMENTS;
+        let voters =
+            if is_newest { self.voters_up_to(REPLICAS_MAX as u8).into() } else { REPLICAS_MAX };
+        if !is_current || !is_free || to.voters.len() != voters {
             return Err(Refusal::Outdated);
         }
         self.check_assignment(to)?;
         self.change_group(group, |record| record.placement = Placement::Nodes(to.nodes()));
+        if is_newest {
+            self.change_layout(group, |layout| layout.learners.clone_from(&to.learners));
+        }
         self.plan(group);
         // This keeps the desired replicas, and fills up when a node leaves.
         self.change_group(group, |record| record.placement = Placement::Everywhere);

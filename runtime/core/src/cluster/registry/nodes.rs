@@ -6,7 +6,8 @@ use super::{
     ADDRESS_BYTES_MAX, GroupRecord, NodeRecord, NodeState, Placement, REGISTRY_GROUP, Refusal,
     Registry,
 };
-use crate::cluster::cluster_version::{WITH_CHECKS, WITH_TOPICS};
+use crate::cluster::cluster_version::{WITH_CHECKS, WITH_MOMENTS, WITH_TOPICS};
+use crate::cluster::placement::Assignment;
 use crate::ids::{GroupId, NodeId};
 
 /// The nodes that ran when a removal was checked, and whether it was forced.
@@ -111,11 +112,13 @@ impl Registry {
         Ok(())
     }
 
+    /// Groups go where they are `planned`. Those that are not, as below cluster version 13, go by [`Self::without`].
     pub(super) fn remove_node(
         &mut self,
         node: NodeId,
         is_dead: bool,
         check: Option<Check<'_>>,
+        planned: &BTreeMap<GroupId, Assignment>,
     ) -> Result<(), Refusal> {
         if !is_dead && !self.node(node)?.has_registered {
             return Err(Refusal::NotRegistered(node));
@@ -127,7 +130,11 @@ impl Registry {
         }
         let mut replicas =
             self.index.replicas.iter().map(|(node, counts)| (*node, counts.1)).collect();
+        let planned = self.still_possible(planned, node);
         let moved = |(id, group): (&GroupId, &GroupRecord)| {
+            if let Some(assignment) = planned.get(id) {
+                return Some((*id, Placement::Nodes(assignment.nodes())));
+            }
             Some((*id, self.without((*id, group), node, check, &mut replicas)?))
         };
         let moved: Vec<(GroupId, Placement)> = self.groups.iter().filter_map(moved).collect();
@@ -135,24 +142,53 @@ impl Registry {
         if let Some((group, _)) = moved.iter().find(|(_, placement)| is_nowhere(placement)) {
             return Err(Refusal::NoNodes(*group));
         }
+        let asked = Vec::from_iter(moved.iter().map(|(group, _)| self.voters_asked(*group)));
         self.change_node(node, |record| {
             record.state = NodeState::Leaving;
             if is_dead {
                 (record.data, record.has_registered) = (0, true);
             }
         });
-        for (group, placement) in moved {
+        for ((group, placement), asked) in moved.into_iter().zip(asked) {
             let stay = self.nodes_of(&self.groups[&group]);
             self.place(group, placement, Some(node), check.is_some_and(|(_, is_forced)| is_forced));
             let successor = &self.nodes_of(&self.groups[&group]) - &stay;
+            let is_everywhere = self.groups[&group].placement == Placement::Everywhere;
+            let is_newest = self.raised_to >= WITH_MOMENTS;
+            let is_short = stay.len() + successor.len() < asked && self.spread(group).is_none();
             self.change_layout(group, |layout| {
-                if layout.learners.remove(&node) {
-                    layout.learners.extend(successor);
+                match planned.get(&group) {
+                    Some(assignment) => layout.learners.clone_from(&assignment.learners),
+                    None if layout.learners.remove(&node) => layout.learners.extend(successor),
+                    // A voter leaves. The balancer's next plan may make learners again.
+                    None if is_everywhere && is_newest => layout.learners.clear(),
+                    None => {}
+                }
+                if is_newest && is_short && !is_everywhere {
+                    layout.voters_asked = asked as u8;
                 }
             });
         }
         self.plan_all();
         Ok(())
+    }
+
+    /// Those of the plans for the removal of `node` that no other change has overtaken.
+    fn still_possible<'p>(
+        &self,
+        planned: &'p BTreeMap<GroupId, Assignment>,
+        node: NodeId,
+    ) -> BTreeMap<GroupId, &'p Assignment> {
+        let is_there = |group: &GroupId| {
+            let record = self.groups.get(group).filter(|it| !it.is_removed);
+            matches!(record.map(|it| &it.placement), Some(Placement::Nodes(all)) if all.contains(&node))
+        };
+        let stays = |other: &NodeId| {
+            *other != node && self.nodes.get(other).is_some_and(NodeRecord::is_member)
+        };
+        let possible =
+            planned.iter().filter(|(group, to)| is_there(group) && to.nodes().iter().all(stays));
+        possible.map(|(group, to)| (*group, to)).collect()
     }
 
     /// Where a group goes that is on a node which leaves: to a running node instead, if there is one. That shares the fewest

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use super::{
     Command, Layout, MetadataError, OpenChange, Placement, Refusal, Registry, Rule, codec,
 };
-use crate::cluster::placement::{Assignment, is_plain_name};
+use crate::cluster::placement::{Assignment, Spread, is_plain_name};
 use crate::cluster::planner::{self, Cluster, Request};
 use crate::cluster::topic::{
     BATCH_PARTITIONS_MAX, KIND_BYTES_MAX, METADATA_BYTES_MAX, PartitionName, PartitionSpec,
@@ -104,6 +104,11 @@ impl TopicDraft {
 
     /// `topic` with another configuration.
     pub fn alter(topic: &Topic, mut config: TopicConfig, request: u64) -> Self {
+        if config.voters_max == topic.config.voters_max
+            && config.spread.voters != topic.config.spread.voters
+        {
+            config.voters_max = None;
+        }
         // The default would rise before the new voters are there.
         if topic.config.spread.voters == 1 && config.spread.voters > 1 {
             config.min_in_sync.get_or_insert(1);
@@ -141,7 +146,7 @@ fn check_minimum(topic: &Topic, voters: usize) -> Result<(), MetadataError> {
     }
 }
 
-fn check_topic(topic: &Topic) -> Result<(), MetadataError> {
+pub(super) fn check_topic(topic: &Topic) -> Result<(), MetadataError> {
     let TopicConfig { spread, settings, metadata, .. } = &topic.config;
     check_name("topic name", &topic.name, TOPIC_NAME_BYTES_MAX)?;
     check_name("kind", &topic.kind, KIND_BYTES_MAX)?;
@@ -150,6 +155,7 @@ fn check_topic(topic: &Topic) -> Result<(), MetadataError> {
     check_size("settings", bytes, METADATA_BYTES_MAX)?;
     check_size("metadata", metadata.len(), METADATA_BYTES_MAX)?;
     spread.check()?;
+    topic.config.voters_max.map_or(Ok(()), |voters| Spread::voters(voters).check())?;
     check_minimum(topic, spread.voters.into())
 }
 
@@ -212,6 +218,7 @@ impl Registry {
         drafts: &[TopicDraft],
         cluster: &Cluster<'_>,
     ) -> Result<Vec<TopicUpdate>, MetadataError> {
+        let drafts = &self.sized(drafts, cluster);
         self.check_topics(drafts.iter().map(|draft| &draft.topic))?;
         let mut requests = Vec::new();
         for TopicDraft { topic, added } in drafts {
@@ -237,6 +244,24 @@ impl Registry {
         self.check_partitions(&updates)?;
         let bytes = codec::encode_command(&Command::PutTopics(updates.clone())).len();
         check_size("the batch", bytes, COMMAND_BYTES_MAX).map(|()| updates)
+    }
+
+    /// A new topic with [`TopicConfig::voters_max`] begins on the nodes that can take it. It asks for the others once it exists.
+    fn sized(&self, drafts: &[TopicDraft], cluster: &Cluster<'_>) -> Vec<TopicDraft> {
+        let usable = std::cell::LazyCell::new(|| planner::usable_nodes(cluster));
+        let mut drafts = drafts.to_vec();
+        for Topic { epoch, config, .. } in drafts.iter_mut().map(|draft| &mut draft.topic) {
+            config.restrict_to(self.version());
+            if let Some(limit) = config.voters_max.filter(|_| *epoch == 0) {
+                config.resize(usize::from(self.voters_up_to(limit)).min(*usable) as u8);
+            }
+        }
+        drafts
+    }
+
+    /// Whether a group is a partition of a topic with [`TopicConfig::repairs_pinned`].
+    pub(crate) fn repairs_pinned(&self, group: GroupId) -> bool {
+        self.partition_of(group).is_some_and(|(topic, _)| topic.config.repairs_pinned)
     }
 
     fn check_topics<'a>(
@@ -334,6 +359,7 @@ impl Registry {
             }
             self.set_topic(topic.id, Some(topic));
         }
+        self.fit_topics();
         Ok(())
     }
 

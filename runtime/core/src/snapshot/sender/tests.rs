@@ -27,6 +27,7 @@ struct Store {
     rows: RefCell<Rows>,
     applied: Cell<u64>,
     snapshot: RefCell<Rows>,
+    history: RefCell<BTreeMap<LogIndex, Rows>>,
 }
 
 impl StateSnapshots for Store {
@@ -87,60 +88,105 @@ impl StateSnapshots for Store {
 }
 
 impl Store {
-    /// Changes some rows, as a flush of several entries does, and returns their keys.
-    fn flush(&self, random: &mut Draws, keys: u64, changes: u64) -> Vec<Bytes> {
-        self.applied.set(self.applied.get() + 1);
-        let changed = (0..changes).map(|_| {
-            let key = Bytes::from(format!("{:04}", random.next() % keys));
-            let mut rows = self.rows.borrow_mut();
-            if random.next().is_multiple_of(3) {
-                rows.remove(&key);
-            } else {
-                rows.insert(key.clone(), random.next().to_string().into());
-            }
-            key
+    /// A write buffer with some changes, as of the next entry.
+    fn buffer(&self, random: &mut Draws, keys: u64, changes: u64) -> StateFlush {
+        let writes = (0..changes).map(|_| {
+            let key = format!("{:04}", random.next() % keys).as_bytes().into();
+            (key, (!random.next().is_multiple_of(3)).then(|| random.next().to_string().into()))
         });
-        changed.collect()
+        let applied = LogIndex::new(self.applied.get() + 1);
+        let writes = std::sync::Arc::new(writes.collect());
+        StateFlush { group: GROUP, applied, applied_term: Term::new(1), writes }
+    }
+
+    fn flush(&self, flush: &StateFlush, sender: &mut SnapshotSender) {
+        sender.before_flush(GROUP, flush.writes.keys(), self);
+        let mut rows = self.rows.borrow_mut();
+        for (key, value) in flush.writes.iter() {
+            rows.remove(&key[..]);
+            rows.extend(value.clone().map(|value| (Bytes::copy_from_slice(key), value)));
+        }
+        self.applied.set(flush.applied.get());
+        self.history.borrow_mut().insert(flush.applied, rows.clone());
+        sender.flushed(flush.writes.keys());
+    }
+
+    fn has_received(&self, cut: LogIndex) -> bool {
+        *self.snapshot.borrow() == self.history.borrow()[&cut]
     }
 }
 
-/// Sends a snapshot of a store that changes until `rounds` chunks were read; returns how many chunks it took.
-fn snapshot(seed: u64, reports: bool) -> (bool, usize) {
-    let mut random = Draws(seed);
-    let store = Store::default();
-    let keys = 1 + random.next() % 300;
-    store.flush(&mut random, keys, 2 * keys);
+/// A store with up to this many keys, and a sender with small chunks that remembers few keys.
+fn start(random: &mut Draws) -> (Store, u64, SnapshotSender) {
+    let (store, keys) = (Store::default(), 1 + random.next() % 300);
+    store.flush(&store.buffer(random, keys, 2 * keys), &mut SnapshotSender::default());
     let limits = Limits { chunk_bytes: 200, changed_bytes: 100, changed_keys: 16 };
-    let (mut sender, rounds) = (SnapshotSender::within(limits), 40);
-    for round in 0..10_000 {
+    (store, keys, SnapshotSender::within(limits))
+}
+
+/// Sends a snapshot of a store that never stops changing; returns whether it equals the state at its cut.
+fn snapshot(seed: u64, reports: bool) -> bool {
+    let mut random = Draws(seed);
+    let (store, keys, mut sender) = start(&mut random);
+    for _ in 0..1_000 {
         let (chunk, cut) = sender.next(GROUP, &store).expect("it is readable");
         store.receive(GROUP, &chunk).expect("there is room");
         if let Some((applied, _)) = cut {
-            assert_eq!(applied.get(), store.applied.get());
-            return (*store.snapshot.borrow() == *store.rows.borrow(), round);
+            return store.has_received(applied);
         }
-        if round < rounds && random.next().is_multiple_of(2) {
-            let changed = store.flush(&mut random, keys, 12);
-            if reports {
-                sender.flushed(changed.iter());
-            }
-        }
+        let told = if reports { &mut sender } else { &mut SnapshotSender::default() };
+        store.flush(&store.buffer(&mut random, keys, seed % 24), told);
     }
-    panic!("seed {seed}: a snapshot of a state that has stopped changing ends");
+    panic!("seed {seed}: it does not end");
 }
 
-/// Method: random states, small chunks, and flushes between them, more than are remembered.
+/// Method: between two chunks, more rows may change than a chunk holds.
 #[test]
-fn a_snapshot_equals_the_state_at_its_cut() {
-    for seed in 0..2_000 {
-        assert!(snapshot(seed, true).0, "seed {seed}");
+fn a_snapshot_ends_and_equals_the_state_at_its_cut() {
+    for seed in 0..1_000 {
+        assert!(snapshot(seed, true), "seed {seed}");
     }
 }
 
 /// Method: the same, but the sender learns of no flush.
 #[test]
 fn a_flush_that_is_not_reported_is_missed() {
-    assert!((0..100).any(|seed| !snapshot(seed, false).0));
+    assert!((0..100).any(|seed| !snapshot(seed, false)));
+}
+
+/// Method: passes are pinned to write buffers. Some are left unfinished, and some must give up their memory.
+#[test]
+fn a_pinned_pass_shows_its_entry_or_says_that_it_is_inexact() {
+    let mut inexact = 0;
+    for seed in 0..200 {
+        let mut random = Draws(seed);
+        let (store, keys, mut sender) = start(&mut random);
+        for _ in 0..5 {
+            let pinned = store.buffer(&mut random, keys, 12);
+            sender.begin_pass(GROUP, Some(&pinned), &store).expect("it is readable");
+            store.flush(&pinned, &mut sender);
+            let is_short = random.next().is_multiple_of(4);
+            let mut state = PassState::Open;
+            while state == PassState::Open && !random.next().is_multiple_of(100) {
+                store.flush(&store.buffer(&mut random, keys, 6), &mut sender);
+                while is_short && sender.memory_bytes() > 4_000 {
+                    sender.free_memory();
+                }
+                let chunk;
+                (chunk, state) = sender.next_of_pass(GROUP, &store).expect("it is readable");
+                store.receive(GROUP, &chunk).expect("there is room");
+            }
+            inexact += usize::from(state == PassState::Inexact);
+            match state {
+                PassState::Cut(index, _) => {
+                    assert!(index == pinned.applied && store.has_received(index), "seed {seed}");
+                }
+                PassState::Inexact => assert!(is_short, "seed {seed}"),
+                PassState::Open => {}
+            }
+        }
+    }
+    assert!(inexact > 0);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! `polyraft cluster backup` and `polyraft backup verify`.
+//! `polyraft cluster backup`, `polyraft backup verify` and `polyraft backup list`.
 
 pub(super) mod compare;
 pub(super) mod inspect;
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use clap::{Args, Subcommand};
 use indicatif::HumanBytes;
-use polyraft::backup::{self, Backup, BackupOptions, Manifest};
+use polyraft::backup::{self, Backup, BackupOptions, Manifest, SavedGroup};
 
 use super::client::admin_args::{Table, print};
 use super::client::remote::{RemoteArgs, shown_progress};
@@ -33,7 +33,7 @@ pub(super) struct TakeArgs {
     /// Bytes per second, at least 1MiB.
     #[arg(long, value_name = "SIZE", default_value = "32MiB", value_parser = size)]
     rate: u64,
-    /// Once this backup is complete, keep so many complete ones, and DELETE all older ones.
+    /// Once this backup is complete, keep so many complete ones, and DELETE older ones. The last one before a recovery stays.
     #[arg(long, value_name = "COUNT", conflicts_with = "groups")]
     keep: Option<NonZeroUsize>,
     #[command(flatten)]
@@ -57,6 +57,11 @@ enum BackupCommand {
         #[arg(long)]
         json: bool,
     },
+    /// List the backups of a folder, the newest first. Reads only their manifests, and needs no cluster.
+    List {
+        /// The folder.
+        dir: PathBuf,
+    },
 }
 
 fn size(text: &str) -> Result<u64, String> {
@@ -79,16 +84,67 @@ pub(super) async fn take(args: TakeArgs) -> Result<(), CommandError> {
     let taken = taken?;
     let unchanged = taken.manifest.groups.iter().filter(|it| it.is_unchanged).count();
     print(&format!(
-        "{}; {unchanged} unchanged; {:.1} s\n",
+        "{}; {unchanged} unchanged; {} copied; writes held for {} ms; {:.1} s\n",
         summary(&taken),
+        HumanBytes(taken.copied_bytes),
+        taken.longest_hold.as_millis(),
         began.elapsed().as_secs_f64()
     ))?;
     conclude(&taken)
 }
 
-pub(super) fn run(
-    BackupArgs { command: BackupCommand::Verify { dir, json } }: BackupArgs,
-) -> Result<(), CommandError> {
+pub(super) fn run(BackupArgs { command }: BackupArgs) -> Result<(), CommandError> {
+    match command {
+        BackupCommand::Verify { dir, json } => verify(dir, json),
+        BackupCommand::List { dir } => list(dir),
+    }
+}
+
+fn list(dir: PathBuf) -> Result<(), CommandError> {
+    let mut table = Table::new(["backup", "as of", ">groups", ">size", "state"]);
+    let (mut notes, mut errors) = (String::new(), Vec::new());
+    for backup in backup::list(&dir)? {
+        let Ok(Backup { dir, manifest, notes: own, .. }) = backup.map_err(|it| errors.push(it))
+        else {
+            continue;
+        };
+        notes.extend(own.into_iter().map(|note| note + "\n"));
+        table.push([
+            dir.file_name().unwrap_or_default().to_string_lossy().escape_debug().to_string(),
+            time(as_of_ms(&manifest)).to_string(),
+            manifest.groups.len().to_string(),
+            HumanBytes(manifest.groups.iter().map(SavedGroup::total_bytes).sum()).to_string(),
+            state_of(&manifest),
+        ]);
+    }
+    if dir.join("unfinished").exists() {
+        notes += "one more backup is being taken, or was interrupted\n";
+    }
+    print(&format!("{}{notes}", table.text()))?;
+    match lines(errors.iter().map(ToString::to_string)) {
+        errors if errors.is_empty() => Ok(()),
+        errors => Err(CommandError::failed(format!("some backups cannot be read:{errors}"))),
+    }
+}
+
+fn state_of(manifest: &Manifest) -> String {
+    let states = [
+        (manifest.is_complete(), "complete"),
+        (!manifest.is_of_all_groups, "only named groups"),
+        (!manifest.missing.is_empty(), "lacks groups"),
+        (manifest.groups.iter().any(|it| !it.is_confirmed), "without a quorum"),
+        (!manifest.is_of_one_moment(), "not of one moment"),
+    ];
+    Vec::from_iter(states.into_iter().filter_map(|(is_so, state)| is_so.then_some(state)))
+        .join(", ")
+}
+
+/// Its confirmed groups have every write that was acknowledged before this time.
+fn as_of_ms(manifest: &Manifest) -> u64 {
+    manifest.moment_ms.unwrap_or(manifest.began_ms)
+}
+
+fn verify(dir: PathBuf, json: bool) -> Result<(), CommandError> {
     let verified = backup::verify(dir)?;
     if json {
         print(&format!("{:#}\n", serde_json::json!(verified.manifest)))?;
@@ -102,7 +158,7 @@ pub(super) fn run(
             it.group.to_string(),
             it.title.escape_debug().to_string(),
             it.index.to_string(),
-            it.bytes.to_string(),
+            it.total_bytes().to_string(),
             written,
         ]);
     }
@@ -111,15 +167,15 @@ pub(super) fn run(
 }
 
 pub(super) fn summary(Backup { dir, manifest, .. }: &Backup) -> String {
-    let Manifest { cluster, began_ms, groups, is_of_all_groups, .. } = manifest;
+    let Manifest { cluster, groups, is_of_all_groups, .. } = manifest;
     let (bytes, some) = (
-        groups.iter().map(|it| it.bytes).sum(),
+        groups.iter().map(SavedGroup::total_bytes).sum(),
         if *is_of_all_groups { "" } else { " (only those named)" },
     );
     format!(
         "{}: cluster {cluster:?} as of {}, groups: {}{some}, {}",
         dir.display(),
-        time(*began_ms),
+        time(as_of_ms(manifest)),
         groups.len(),
         HumanBytes(bytes)
     )
@@ -153,6 +209,15 @@ pub(super) fn unconfirmed(manifest: &Manifest, is_meant: impl Fn(&String) -> boo
 
 fn conclude(backup: &Backup) -> Result<(), CommandError> {
     print(&unconfirmed(&backup.manifest, |_| true))?;
+    let manifest = &backup.manifest;
+    if !manifest.is_of_one_moment() {
+        let apart = manifest.groups.iter().filter(|it| !it.is_at_moment);
+        let names = lines(apart.map(|it| format!("{:?}", it.title)));
+        print(&format!(
+            "warning: this backup is not of one moment. Each of these is saved as of its own:{names}\n"
+        ))?;
+    }
+    backup.notes.iter().try_for_each(|note| print(&format!("{note}\n")))?;
     missing(backup)
 }
 

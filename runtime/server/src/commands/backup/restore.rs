@@ -1,19 +1,18 @@
-//! `polyraft cluster restore` and `polyraft keyspace import`.
+//! `polyraft cluster restore`, `polyraft cluster recreate` and `polyraft keyspace import`.
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::time::Instant;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
 use polyraft::backup::{self, BackupError, RestoreOptions, Restored};
 use polyraft::{MaintenanceError, PartitionName};
 use polyraft_etcd::mvcc::import::Snapshot;
-use polyraft_kafka::{GROUPS_KIND, PARTITION_KIND};
+use polyraft_kafka::{PARTITION_KIND, RETENTION_HOLD_SETTING};
 use polyraft_service::cluster::keyspace_name;
 use polyraft_service::kinds::KEYSPACE;
 
-use super::{lines, summary, unconfirmed};
-use crate::commands::client::admin_args::{print, tell};
+use super::{lines, summary, time, unconfirmed};
+use crate::commands::client::admin_args::{duration, print, tell};
 use crate::commands::client::change_args::{agree, is_terminal};
 use crate::commands::client::remote::{RemoteArgs, shown_progress};
 use crate::commands::client::wait::end_progress;
@@ -28,7 +27,7 @@ pub(crate) struct RestoreArgs {
     /// Only this keyspace, topic or TOPIC/INDEX. May be given several times.
     #[arg(long = "group", value_name = "NAME")]
     groups: Vec<String>,
-    /// Restore the one group as a keyspace of this name.
+    /// Restore the one keyspace or topic under this name.
     #[arg(long = "as", value_name = "NAME")]
     rename: Option<String>,
     /// The name of the backup's cluster, if this one has another.
@@ -37,8 +36,27 @@ pub(crate) struct RestoreArgs {
     /// Restore a backup that lacks groups.
     #[arg(long)]
     accept_missing: bool,
+    /// Make every check, and say what would be restored and deleted. Change nothing.
+    #[arg(long)]
+    dry_run: bool,
+    /// For this long, no record of the restored topics expires by its age.
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = duration)]
+    hold_retention: Duration,
     #[command(flatten)]
     target: TargetArgs,
+}
+
+/// Arguments of `polyraft cluster recreate`.
+#[derive(Debug, Args)]
+pub(crate) struct RecreateArgs {
+    /// TOPIC/INDEX, or a topic for all of its lost partitions.
+    #[arg(value_name = "NAME", required = true)]
+    names: Vec<String>,
+    /// Go on without the data that they had.
+    #[arg(long, required = true)]
+    accept_data_loss: bool,
+    #[command(flatten)]
+    remote: RemoteArgs,
 }
 
 /// Arguments of `polyraft keyspace import`.
@@ -96,7 +114,17 @@ fn explained(error: BackupError) -> CommandError {
 }
 
 pub(crate) async fn restore(args: RestoreArgs) -> Result<(), CommandError> {
-    let RestoreArgs { dir, groups, rename, from_cluster, accept_missing, target } = args;
+    let RestoreArgs {
+        dir,
+        groups,
+        rename,
+        from_cluster,
+        accept_missing,
+        dry_run,
+        hold_retention,
+        mut target,
+    } = args;
+    target.yes |= dry_run;
     rename.iter().try_for_each(|name| keyspace_name::check(name)).map_err(ChangeError::Name)?;
     let named =
         Some(rename.clone().map_or(groups.clone(), |name| vec![name])).filter(|it| !it.is_empty());
@@ -104,7 +132,12 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), CommandError> {
     let mut options = target
         .options(&named.map_or("every group of the backup".into(), |it| format!("{it:?}")))
         .await?;
-    let is_renamed = rename.is_some();
+    let (is_renamed, asked) = (rename.is_some(), groups.clone());
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let held_until_ms = now.saturating_add(hold_retention).as_millis().min(i64::MAX as u128) as u64;
+    let hold = [(RETENTION_HOLD_SETTING.to_owned(), held_until_ms.to_string())];
+    options.settings.insert(PARTITION_KIND.to_owned(), hold.into());
+    options.dry_run = dry_run;
     (options.groups, options.rename) = (groups, rename);
     options.kinds_renamed = Some(vec![KEYSPACE.to_owned()]);
     (options.from_cluster, options.accept_missing) = (from_cluster, accept_missing);
@@ -118,13 +151,23 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), CommandError> {
     } else {
         String::new()
     };
-    let is_meant = |title: &String| is_renamed || done.restored.contains(title);
+    let is_asked =
+        |title: &str| asked.iter().any(|it| title.split('/').next() == it.split('/').next());
+    let is_meant = |title: &String| {
+        done.restored.contains(title) || is_renamed && (asked.is_empty() || is_asked(title))
+    };
     print(&format!("{}\n{}", summary(&done.backup), unconfirmed(&done.backup.manifest, is_meant)))?;
     done.warnings.iter().try_for_each(|warning| print(&format!("warning: {warning}\n")))?;
-    if !is_renamed && leaves_out_offsets(&done) {
-        print(
-            "warning: Kafka's consumer groups keep their offsets, and skip new records below them; reset these offsets\n",
-        )?;
+    let is_of_kafka =
+        |name: &str| PartitionName::parse(name).is_some_and(|it| it.kind == PARTITION_KIND);
+    if done.backup.manifest.groups.iter().any(|it| is_of_kafka(&it.name) && is_meant(&it.title)) {
+        print(&format!(
+            "retention by age waits until {}; to end that earlier: polyraft topic alter TOPIC --unset {RETENTION_HOLD_SETTING}\n",
+            time(held_until_ms)
+        ))?;
+    }
+    if dry_run {
+        return print(&plan(&done));
     }
     print(&format!("groups restored: {restored}{skipped}; {took:.1} s\n"))?;
     match lines(done.copying.iter().map(|title| format!("{title:?}"))) {
@@ -135,15 +178,27 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), CommandError> {
     }
 }
 
-/// Whether partitions of Kafka's clients were restored without the consumer groups.
-fn leaves_out_offsets(done: &Restored) -> bool {
-    let titles: BTreeSet<_> = done.restored.iter().chain(&done.skipped).collect();
-    let groups = done.backup.manifest.groups.iter().filter(|it| titles.contains(&it.title));
-    let kinds: BTreeSet<_> =
-        groups.filter_map(|it| Some(PartitionName::parse(&it.name)?.kind)).collect();
-    kinds.contains(PARTITION_KIND)
-        && !kinds.contains(GROUPS_KIND)
-        && titles.len() < done.backup.manifest.groups.len()
+/// What a dry run has found.
+fn plan(found: &Restored) -> String {
+    let parts = [
+        ("would be restored", &found.restored),
+        ("would have their present data DELETED", &found.replaced),
+        ("were restored before, and would be left as they are", &found.skipped),
+    ];
+    let parts = parts.into_iter().filter(|(_, titles)| !titles.is_empty()).map(|(what, titles)| {
+        format!("these {what}:{}\n", lines(titles.iter().map(|title| format!("{title:?}"))))
+    });
+    parts.collect::<String>() + "nothing has changed\n"
+}
+
+pub(crate) async fn recreate(args: RecreateArgs) -> Result<(), CommandError> {
+    let made = backup::recreate(&args.remote.open()?, &args.names, shown_progress()).await;
+    end_progress();
+    let titles = made.map_err(explained)?;
+    print(&format!(
+        "these serve again, empty:{}\n",
+        lines(titles.iter().map(|title| format!("{title:?}")))
+    ))
 }
 
 pub(crate) async fn import(

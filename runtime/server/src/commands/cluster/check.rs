@@ -19,6 +19,9 @@ pub(super) struct CheckArgs {
     /// The ids of the nodes that are to be stopped or wiped; `self` is the node that is asked.
     #[arg(long, value_name = "NODES", num_args = 1.., value_delimiter = ',', value_parser = node)]
     without: Vec<String>,
+    /// It is safe only if every group would go on without any one zone.
+    #[arg(long, conflicts_with = "without")]
+    zones: bool,
     /// Ask again until it is safe, for at most 10 minutes or the given time. The node may still be starting.
     #[arg(long, visible_alias = "timeout", value_name = "DURATION", num_args = 0..=1,
           default_missing_value = "10m", value_parser = duration)]
@@ -40,9 +43,10 @@ fn node(text: &str) -> Result<String, &'static str> {
 }
 
 pub(super) async fn run(args: CheckArgs) -> Result<(), CommandError> {
-    let CheckArgs { without, wait, admin, token_file } = args;
+    let CheckArgs { without, zones, wait, admin, token_file } = args;
     let token = token_file.map(|file| AccessToken::from_file(TOKEN_ARGUMENT, &file)).transpose()?;
     let path = match without.is_empty() {
+        true if zones => "/cluster/check?zones".to_owned(),
         true => "/cluster/check".to_owned(),
         false => format!("/cluster/check?without={}", without.join(",")),
     };

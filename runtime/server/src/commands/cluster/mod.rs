@@ -91,6 +91,8 @@ enum ClusterCommand {
     /// Files and names are checked first. It fills only groups that are missing or empty, unless --replace is given.
     /// Revisions jump ahead, and all earlier ones count as compacted. Repeat the command if it is interrupted.
     Restore(restore::RestoreArgs),
+    /// Make lost partitions anew, EMPTY. `polyraft cluster restore` brings them back from a backup instead.
+    Recreate(restore::RecreateArgs),
     /// Make groups serve again that have lost their quorum for good. ACKNOWLEDGED WRITES MAY BE LOST.
     ///
     /// First plan it with --dead or --group, which changes no data. Then carry the plan out with --apply, and repeat that if
@@ -200,6 +202,7 @@ pub(super) async fn run(args: ClusterArgs) -> Result<(), CommandError> {
         ClusterCommand::Skip(args) => skip(args).await,
         ClusterCommand::Backup(args) => backup::take(args).await,
         ClusterCommand::Restore(args) => restore::restore(args).await,
+        ClusterCommand::Recreate(args) => restore::recreate(args).await,
         ClusterCommand::Recover(args) => recover::run(args).await,
         ClusterCommand::Compare(args) => compare::compare(args).await,
         ClusterCommand::Replace(args) => compare::replace(args).await,

@@ -79,6 +79,7 @@ pub(crate) fn keyspaces(view: &ClusterView) -> String {
 
 fn state_of(keyspace: &KeyspaceReport, group: Option<&GroupView>) -> &'static str {
     match group {
+        Some(group) if group.awaits_restore => "restoring",
         Some(group) if group.outage.is_some() => "no-writes",
         Some(group) if group.needs_witness => "degraded",
         Some(group) if group.is_unseen => "hidden",

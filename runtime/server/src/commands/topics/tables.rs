@@ -18,7 +18,8 @@ const TROUBLES: [&str; 6] =
 pub(super) fn topics(list: &TopicList) -> String {
     let mut table =
         Table::new(["topic", "kind", ">epoch", ">partitions", ">min-in-sync", "state", "spread"]);
-    for TopicSummary { name, kind, epoch, spread, min_in_sync, counts, .. } in &list.topics {
+    for TopicSummary { name, kind, epoch, spread, min_in_sync, counts, missing, .. } in &list.topics
+    {
         let [epoch, partitions, min] =
             [epoch.to_string(), counts.groups.to_string(), min_in_sync.to_string()];
         table.push([
@@ -27,7 +28,7 @@ pub(super) fn topics(list: &TopicList) -> String {
             epoch,
             partitions,
             min,
-            state(counts),
+            if *missing > 0 { format!("{missing} lost") } else { state(counts) },
             flags(spread),
         ]);
     }
@@ -54,7 +55,9 @@ pub(super) fn topic(view: &TopicView, has_lag: bool) -> String {
         text += &format!("metadata: {}\n", shown(&view.metadata));
     }
     if let missing @ 1.. = view.topic.missing {
-        text += &format!("missing partitions: {missing}; restore them from a backup\n");
+        text += &format!(
+            "missing partitions: {missing}; restore them from a backup, or use `polyraft cluster recreate`\n"
+        );
     }
     text += &format!("partitions: {}, {}\n\n", counts.groups, state(counts));
     text += &groups("partition", view.partitions.iter().map(|partition| &partition.state));

@@ -137,6 +137,9 @@ struct AddArgs {
 
 #[derive(Debug, Args)]
 struct DeleteArgs {
+    /// Delete an internal topic, and with it all of Kafka's users or all committed offsets.
+    #[arg(long)]
+    accept_data_loss: bool,
     /// Fail unless the topic has this epoch.
     #[arg(long)]
     epoch: Option<u64>,
@@ -209,7 +212,7 @@ async fn alter(AlterArgs { config, unset, epoch, target }: AlterArgs) -> Result<
 
 /// Deletes only the epoch that the operator has confirmed.
 async fn delete(args: DeleteArgs) -> Result<(), CommandError> {
-    let DeleteArgs { epoch: expected, confirm, mut target } = args;
+    let DeleteArgs { accept_data_loss, epoch: expected, confirm, mut target } = args;
     let topic = match target.change.query(target.view()).await {
         Err(CommandError::Admin(error))
             if error.reason().is_some_and(|why| why.starts_with("there is no topic")) =>
@@ -227,7 +230,12 @@ async fn delete(args: DeleteArgs) -> Result<(), CommandError> {
     if !target.change.goes_on(&confirm, &effect).await? {
         return Ok(());
     }
-    target.change.send(&format!("/topics/{name}/removals"), &json!({ "epoch": epoch })).await?;
+    // Earlier releases refuse a field that they do not know.
+    let removal = match accept_data_loss {
+        true => json!({ "epoch": epoch, "accept_data_loss": true }),
+        false => json!({ "epoch": epoch }),
+    };
+    target.change.send(&format!("/topics/{name}/removals"), &removal).await?;
     target.change.until(|view| goals::topic_deleted(view, &name, &group_prefix)).await
 }
 

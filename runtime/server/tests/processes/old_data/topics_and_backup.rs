@@ -45,7 +45,7 @@ fn data_of_52ba7fb_with_topics_and_their_backup_are_read_whole_and_go_on() {
         }
         assert_labels(admin);
         let client = Client { bootstrap: SocketAddr::new(admin.ip(), 23191) };
-        assert_topics(&client, &expected[source]["topics"]);
+        assert_topics(&client, &expected[source]["topics"], is_restored);
         assert!(Connection::open(client.bootstrap, "another-password").is_none());
         for node in &nodes {
             node.wait_until_protected();
@@ -89,7 +89,7 @@ fn assert_labels(admin: SocketAddr) {
 }
 
 /// Also appends a record to each partition.
-fn assert_topics(client: &Client, expected: &Value) {
+fn assert_topics(client: &Client, expected: &Value, is_restored: bool) {
     let (mut found, mut codecs) = (json!({}), BTreeSet::new());
     for partition @ (topic, index) in PARTITIONS {
         let first = client.first_offset(partition);
@@ -103,16 +103,26 @@ fn assert_topics(client: &Client, expected: &Value) {
             "first": first, "records": records.len(), "committed": committed, "sha256": digest(&records)
         });
         found[topic] = client.settings(topic, &SETTINGS);
-        assert_goes_on(client, partition, records.last().expect("no partition is empty"));
+        assert_goes_on(
+            client,
+            partition,
+            records.last().expect("no partition is empty"),
+            is_restored,
+        );
     }
     assert_eq!(found, *expected);
     assert_eq!(Vec::from_iter(codecs), [0, 1, 2, 3, 4], "none, gzip, snappy, lz4 and zstd");
 }
 
-fn assert_goes_on(client: &Client, partition: Partition, last: &Record) {
+fn assert_goes_on(client: &Client, partition: Partition, last: &Record, is_restored: bool) {
     let timestamp = std::time::UNIX_EPOCH.elapsed().expect("after 1970").as_millis() as i64;
     let new = Record { value: Some("new".into()), timestamp, ..last.clone() };
     let offset = client.produce(partition, new.clone());
-    assert_eq!(offset, last.offset + 1, "{partition:?}");
+    assert!(offset > last.offset, "{partition:?}");
+    assert_eq!(
+        offset > last.offset + 1,
+        is_restored,
+        "only a restore makes the offsets of {partition:?} jump"
+    );
     assert_eq!(client.batches(partition, offset)[0].records[0].value, new.value);
 }

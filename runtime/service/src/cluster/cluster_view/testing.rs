@@ -31,6 +31,8 @@ impl ClusterView {
             has_quorum: true,
             needs_witness: false,
             lacks_replicas: false,
+            unplaced: 0,
+            awaits_restore: false,
         };
         let up = NodeView { is_up: true, version: Some(2), ..NodeView::default() };
         let health = HealthView {

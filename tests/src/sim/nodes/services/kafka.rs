@@ -3,10 +3,10 @@
 //! The clients use the codec of the crate `kafka-protocol`, which shares nothing with the server's.
 
 mod consumer;
-mod link;
+pub(super) mod link;
 mod newcomer;
 mod producer;
-mod records;
+pub(super) mod records;
 mod stalled_senders;
 mod waiting_reader;
 
@@ -30,7 +30,7 @@ use super::{SETTLE_TIMEOUTS, Simulated, USERS_AGE_MAX};
 use crate::harness::memory_node::{MemoryNode, ServiceMachines};
 use crate::sim::nodes::world::World;
 
-const TOPIC: &str = "t";
+pub const TOPIC: &str = "t";
 const PARTITIONS: i32 = 2;
 /// One with idempotence and one without, for each partition.
 const PRODUCERS: u8 = 2 * PARTITIONS as u8;

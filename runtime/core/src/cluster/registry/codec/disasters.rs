@@ -16,6 +16,14 @@ pub(super) fn restoration_to_proto(it: &Restoration) -> proto::Restore {
         topic: it.topic.as_ref().map(layouts::topic_to_proto),
         generation: it.generation,
         running: raw_nodes(&it.running),
+        is_placed_anew: it.is_placed_anew,
+        replaced_epoch: it.replaced_epoch,
+        settings: it
+            .settings
+            .clone()
+            .into_iter()
+            .map(|(key, value)| proto::Setting { key, value })
+            .collect(),
     }
 }
 
@@ -28,6 +36,9 @@ pub(super) fn restoration_from_proto(raw: proto::Restore) -> Result<Restoration,
         topic: raw.topic.map(layouts::topic_from_proto).transpose()?,
         generation: raw.generation,
         running: nodes(raw.running)?,
+        is_placed_anew: raw.is_placed_anew,
+        replaced_epoch: raw.replaced_epoch,
+        settings: raw.settings.into_iter().map(|it| (it.key, it.value)).collect(),
     })
 }
 

@@ -7,7 +7,7 @@ use prost::Message;
 
 use super::{CodecError, bytes, id, nodes, proto, raw_nodes};
 use crate::cluster::placement::{Assignment, Domain, NodeLabels, Spread};
-use crate::cluster::registry::{Layout, LayoutCommand, NodeProfile, Rule, TopicUpdate};
+use crate::cluster::registry::{Layout, LayoutCommand, NodeProfile, Removal, Rule, TopicUpdate};
 use crate::cluster::topic::{Topic, TopicConfig, TopicId};
 use crate::ids::{GroupId, NodeId, ReplicaId};
 
@@ -83,6 +83,7 @@ pub(super) fn layout_to_proto(layout: &Layout) -> Option<proto::Layout> {
         is_leader_pinned: layout.is_leader_pinned,
         source: layout.source,
         seed: layout.seed.get(),
+        voters_asked: layout.voters_asked.into(),
     })
 }
 
@@ -99,6 +100,7 @@ pub(super) fn layout_from_proto(raw: proto::Layout) -> Result<Layout, CodecError
         is_leader_pinned: raw.is_leader_pinned,
         source: raw.source,
         seed: ReplicaId::new(raw.seed),
+        voters_asked: count(raw.voters_asked)?,
     })
 }
 
@@ -137,6 +139,8 @@ pub(super) fn topic_to_proto(topic: &Topic) -> proto::Topic {
             .map(|(key, value)| proto::Setting { key, value })
             .collect(),
         metadata: config.metadata,
+        voters_max: config.voters_max.map(u32::from),
+        repairs_pinned: config.repairs_pinned,
         request,
     }
 }
@@ -146,6 +150,8 @@ pub(super) fn topic_from_proto(raw: proto::Topic) -> Result<Topic, CodecError> {
         spread: spread_from_proto(raw.spread)?,
         min_in_sync: raw.min_in_sync.map(count).transpose()?,
         settings: raw.settings.into_iter().map(|it| (it.key, it.value)).collect(),
+        voters_max: raw.voters_max.map(count).transpose()?,
+        repairs_pinned: raw.repairs_pinned,
         // A slice would keep the whole frame in memory.
         metadata: Bytes::copy_from_slice(&raw.metadata),
     };
@@ -178,6 +184,24 @@ pub(super) fn update_from_proto(raw: proto::TopicUpdate) -> Result<TopicUpdate, 
     })
 }
 
+fn removal_to_proto(removal: &Removal) -> proto::Removal {
+    proto::Removal {
+        is_dead: removal.is_dead,
+        is_forced: removal.is_forced,
+        running: raw_nodes(&removal.running),
+        groups: removal.planned.keys().map(|group| group.get()).collect(),
+        assignments: removal.planned.values().map(|it| assignment_to_proto(it, false)).collect(),
+    }
+}
+
+fn removal_from_proto(node: NodeId, raw: proto::Removal) -> Result<Removal, CodecError> {
+    let proto::Removal { is_dead, is_forced, running, groups, assignments } = raw;
+    let one = |(group, to)| Ok((id(group, GroupId::new)?, assignment_from_proto(to)?.0));
+    let planned =
+        groups.into_iter().zip(assignments).map(one).collect::<Result<_, CodecError>>()?;
+    Ok(Removal { node, is_dead, is_forced, running: nodes(running)?, planned })
+}
+
 pub(super) fn command_to_proto(command: &LayoutCommand) -> proto::ChangeLayout {
     use proto::change_layout::Kind;
     let mut raw = proto::ChangeLayout::default();
@@ -208,6 +232,10 @@ pub(super) fn command_to_proto(command: &LayoutCommand) -> proto::ChangeLayout {
             (raw.group, raw.generation) = (group.get(), *generation);
             Kind::Abandon
         }
+        LayoutCommand::RemoveNode(removal) => {
+            (raw.node, raw.removal) = (removal.node.get(), Some(removal_to_proto(removal)));
+            Kind::RemoveNode
+        }
         LayoutCommand::Resume => Kind::Resume,
         LayoutCommand::Pause => Kind::Pause,
         LayoutCommand::Cancel => Kind::Cancel,
@@ -230,6 +258,10 @@ pub(super) fn command_from_proto(raw: proto::ChangeLayout) -> Result<LayoutComma
         Kind::SetLeader => LayoutCommand::SetLeader(group?, some_node(raw.node)),
         Kind::Move => LayoutCommand::Move(group?, raw.generation, to),
         Kind::Abandon => LayoutCommand::Abandon(group?, raw.generation),
+        Kind::RemoveNode => {
+            let removal = raw.removal.ok_or(CodecError::Missing("removal"))?;
+            LayoutCommand::RemoveNode(removal_from_proto(id(raw.node, NodeId::new)?, removal)?)
+        }
         Kind::Resume => LayoutCommand::Resume,
         Kind::Pause => LayoutCommand::Pause,
         Kind::Cancel => LayoutCommand::Cancel,

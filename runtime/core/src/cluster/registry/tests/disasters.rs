@@ -12,7 +12,9 @@ fn a_restore_retires_every_replica_unless_its_caller_is_behind() {
     log.apply(&Command::RaiseVersion { version: 8, nodes: ids(&[1, 2, 3]) })
         .expect("all nodes support it");
     let group = log.apply(&add("a", on(&[1, 2]))).unwrap().group.unwrap();
-    let restoration = Restoration::new(group, "a".into(), 7).fitted(log.registry(), ids(&[2, 3]));
+    let nodes = RestoreNodes { running: ids(&[2, 3]), ..RestoreNodes::default() };
+    let restoration =
+        Restoration::new(group, "a".into(), 7).fitted(log.registry(), &nodes, |_, kept| kept);
     let restore = Command::Restore(Box::new(restoration));
     assert_eq!(log.apply(&restore).unwrap().group, Some(group));
     assert_eq!(states(&log, group), [(1, Retired), (2, Retired), (2, Wished), (1, Wished)]);

@@ -43,8 +43,28 @@ pub fn topic() -> TopicName {
     TopicName(StrBytes::from_static_str(TOPIC))
 }
 
+/// A request with its length and its header.
+pub fn framed<R: Request>(version: i16, request: &R) -> Bytes {
+    let header =
+        RequestHeader::default().with_request_api_key(R::KEY).with_request_api_version(version);
+    let mut body = BytesMut::new();
+    header.encode(&mut body, R::header_version(version)).expect("it is valid");
+    request.encode(&mut body, version).expect("it is valid");
+    let mut frame = BytesMut::new();
+    frame.put_u32(body.len() as u32);
+    frame.put(body);
+    frame.into()
+}
+
+/// The answer in a frame without its length.
+pub fn decoded<R: Request>(version: i16, mut frame: Bytes) -> R::Response {
+    let header = ResponseHeader::decode(&mut frame, R::Response::header_version(version));
+    header.expect("a valid header");
+    R::Response::decode(&mut frame, version).expect("a valid answer")
+}
+
 impl Link {
-    pub fn new(shared: Rc<Shared>, user: &'static str, node: NodeId) -> Self {
+    pub(super) fn new(shared: Rc<Shared>, user: &'static str, node: NodeId) -> Self {
         Self { shared, user, node, open: None, arriving: None, is_routed: false }
     }
 
@@ -76,15 +96,7 @@ impl Link {
 
     /// A failure shows when the answer is due.
     pub fn send<R: Request>(&mut self, version: i16, request: &R) {
-        let header =
-            RequestHeader::default().with_request_api_key(R::KEY).with_request_api_version(version);
-        let mut body = BytesMut::new();
-        header.encode(&mut body, R::header_version(version)).expect("it is valid");
-        request.encode(&mut body, version).expect("it is valid");
-        let mut frame = BytesMut::new();
-        frame.put_u32(body.len() as u32);
-        frame.put(body);
-        self.send_bytes(frame.into());
+        self.send_bytes(framed(version, request));
     }
 
     pub fn send_bytes(&mut self, bytes: Bytes) {
@@ -103,10 +115,8 @@ impl Link {
             self.arriving = self.open.as_mut()?.1.recv().await;
         }
         sleep_until(self.arriving.as_ref()?.0).await;
-        let (_, mut frame) = self.arriving.take()?;
-        let header = ResponseHeader::decode(&mut frame, R::Response::header_version(version));
-        header.expect("a valid header");
-        Some(R::Response::decode(&mut frame, version).expect("a valid answer"))
+        let (_, frame) = self.arriving.take()?;
+        Some(decoded::<R>(version, frame))
     }
 
     /// `None` if no answer comes in time. The connection is then given up.

@@ -1,0 +1,150 @@
+//! The backups of one folder: which of them a restore takes, and which may be deleted. All of it blocks.
+//!
+//! Promise: a backup is neither passed over nor deleted for a later one that may have less.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+
+use polyraft_core::ids::NodeId;
+use polyraft_core::mutation::Mutation;
+
+use super::files::{self, failed};
+use super::folder::{self, unfit};
+use super::{Backup, BackupError, Manifest, SavedGroup};
+
+/// The backup in `dir`, or the one below it that has most of the groups which are `asked` for. That is the newest, unless it was
+/// taken without a quorum: its replicas may have been away for long.
+pub(super) fn choose(dir: &Path, asked: &[String]) -> Result<Backup, BackupError> {
+    let is_asked = |it: &SavedGroup| asked.is_empty() || asked.iter().any(|name| it.is_named(name));
+    let has_all = |it: &Manifest| match asked {
+        [] => it.is_of_all_groups,
+        _ => asked.iter().all(|name| it.groups.iter().any(|it| it.is_named(name))),
+    };
+    let is_confirmed = |it: &Manifest| it.groups.iter().all(|it| it.is_confirmed || !is_asked(it));
+    let newest = folder::find(dir, has_all)?;
+    if is_confirmed(&newest.manifest) || newest.dir == dir {
+        return Ok(newest);
+    }
+    let mut best = newest.clone();
+    for older in folder::backups(dir)?.into_iter().filter(|it| *it < newest.dir) {
+        let older = folder::read(older)?;
+        if !has_all(&older.manifest) {
+            continue;
+        }
+        let is_last = is_confirmed(&older.manifest);
+        if let Some(ahead) = ahead_in(&older, &best, is_asked) {
+            if let Some(behind) = ahead_in(&best, &older, is_asked) {
+                let (best, older) = (best.dir.display(), older.dir.display());
+                return Err(unfit(
+                    dir,
+                    format!(
+                        "{best} was taken without a quorum, and has more of {behind:?}, but {older} has more of {ahead:?}: \
+                     name one of the two, or restore groups one by one"
+                    ),
+                ));
+            }
+            let note = format!(
+                "{} is newer, but was taken without a quorum, and has less of {ahead:?}",
+                best.dir.display()
+            );
+            best = Backup { notes: vec![note], ..older };
+        }
+        if is_last {
+            break;
+        }
+    }
+    Ok(best)
+}
+
+/// The title of a group of which `one` has more than `other`. Indexes rise also through restores and recoveries.
+fn ahead_in(
+    one: &Backup,
+    other: &Backup,
+    is_asked: impl Fn(&SavedGroup) -> bool,
+) -> Option<String> {
+    let indexes = BTreeMap::from_iter(other.manifest.groups.iter().map(|it| (&it.name, it.index)));
+    let mut groups = one.manifest.groups.iter().filter(|it| is_asked(it));
+    groups.find(|it| indexes.get(&it.name) < Some(&it.index)).map(|it| it.title.clone())
+}
+
+/// Follows backups from the newest to the oldest, and tells which have what no later one has.
+#[derive(Default)]
+struct Walk {
+    /// The data directories that recoveries had given up by the time of the last complete backup so far.
+    given_up: Option<BTreeSet<(NodeId, u64)>>,
+    /// The data directories of that backup's nodes. A new cluster has none of the old one's.
+    directories: BTreeSet<u64>,
+    has_moment: bool,
+}
+
+impl Walk {
+    /// Why the next backup must stay, however many later ones there are.
+    fn protects(&mut self, backup: &Backup) -> Option<&'static str> {
+        let registry = files::read_registry(backup).ok()?;
+        let given_up = BTreeSet::from_iter(registry.given_up());
+        let directories =
+            BTreeSet::from_iter(registry.nodes().values().map(|it| it.data).filter(|it| *it != 0));
+        let is_of_earlier_cluster =
+            !directories.is_empty() && self.directories.is_disjoint(&directories);
+        let is_before_loss = self
+            .given_up
+            .as_ref()
+            .is_some_and(|later| is_of_earlier_cluster || !later.is_subset(&given_up));
+        let is_moment = backup.manifest.is_complete() && backup.manifest.is_of_one_moment();
+        let is_last_moment = is_moment && !self.has_moment && self.given_up.is_some();
+        if backup.manifest.is_complete() {
+            self.given_up = Some(given_up);
+            self.directories = directories;
+            self.has_moment |= is_moment;
+        }
+        match is_before_loss && !Mutation::PrunedAfterLoss.is_on() {
+            true => Some(
+                "it may have what a recovery or a new cluster has lost since; delete it yourself once that is not needed",
+            ),
+            false => is_last_moment.then_some("no later backup is of one moment"),
+        }
+    }
+}
+
+/// See [`super::list`].
+pub(super) fn list(dir: &Path) -> Result<Vec<Result<Backup, BackupError>>, BackupError> {
+    let all = folder::backups(dir)?;
+    if all.is_empty() {
+        return Ok(vec![Ok(folder::find(dir, |_| true)?)]);
+    }
+    let mut walk = Walk::default();
+    let mut noted = |it: Backup| {
+        let notes = walk.protects(&it).map(|why| kept(&it, why)).into_iter().collect();
+        Backup { notes, ..it }
+    };
+    Ok(all.into_iter().map(|dir| folder::read(dir).map(&mut noted)).collect())
+}
+
+fn kept(backup: &Backup, why: &str) -> String {
+    format!("{} is kept: {why}", backup.dir.display())
+}
+
+/// Deletes what is older than the newest `keep` complete backups, but never `own`, whatever the clock says. Returns a sentence for
+/// each that stays all the same.
+pub(super) fn prune(dir: &Path, own: &Backup, keep: usize) -> Result<Vec<String>, BackupError> {
+    let deleted = dir.join(".polyraft-deleting");
+    let (mut walk, mut complete, mut notes) = (Walk::default(), 1, Vec::new());
+    walk.protects(own);
+    for path in folder::backups(dir)?.into_iter().filter(|it| *it != own.dir) {
+        let backup = folder::read(path.clone()).ok();
+        let note = backup.as_ref().and_then(|it| Some(kept(it, walk.protects(it)?)));
+        if complete < keep {
+            complete += usize::from(backup.is_some_and(|it| it.manifest.is_complete()));
+        } else if note.is_some() {
+            notes.extend(note);
+        } else {
+            // Half of a backup must not look like one.
+            let _ = fs::remove_dir_all(&deleted);
+            fs::rename(&path, &deleted)
+                .and_then(|()| fs::remove_dir_all(&deleted))
+                .map_err(failed(&path))?;
+        }
+    }
+    Ok(notes)
+}

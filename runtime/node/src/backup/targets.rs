@@ -1,0 +1,204 @@
+//! A node's answers to the requests of restores: what has a group's name now, and the command that empties it.
+//!
+//! Promise: a restore deletes data only if it was told to, whatever its caller has checked before.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use polyraft_actors::control::maintenance::{
+    Outcome, Refused, Unavailable, call, is_connected, positions, undeleted,
+};
+use polyraft_actors::control::{checked_change, metadata_calls, registry_client, version_raise};
+use polyraft_actors::node::node_parts::NodeParts;
+use polyraft_core::cluster::cluster_version::WITH_FILES;
+use polyraft_core::cluster::registry::{
+    Command, Refusal, Registry, RegistryError, Restoration, RestoreNodes,
+};
+use polyraft_core::cluster::{balancer, planner};
+use polyraft_core::ids::{GroupId, NodeId};
+use polyraft_core::maintenance::proto::call::Kind;
+use polyraft_core::maintenance::survivors::Survivors;
+
+use super::transfer::{Holds, Seed, Target};
+
+const ADVICE: &str = "Start that node, or remove it as dead";
+
+/// The target, and the restoration as the registry would get it now.
+pub(super) async fn look(
+    parts: &Arc<NodeParts>,
+    restoration: Restoration,
+) -> Outcome<(Target, Restoration)> {
+    let registry = prepared(parts).await?;
+    let restoration = restoration.replacing_topic(&registry);
+    registry.check_restoration(&restoration).map_err(RegistryError::from)?;
+    let (restoration, running) = fitted(parts, &registry, restoration);
+    let mut target =
+        match (restoration.other_topic(&registry), registry.group_named(restoration.name())) {
+            (Some(other), _) => {
+                let mut all = Target { replaces_topic: true, ..Target::default() };
+                // The first partition deletes the other topic, and so answers for all of it.
+                let indexes = (0..other.partitions()).filter(|_| restoration.index() == Some(0));
+                for group in indexes.filter_map(|index| registry.partition(other, index)) {
+                    let one = of_group(parts, &registry, group, None).await?;
+                    (all.holds, all.obstacle) =
+                        (all.holds.max(one.holds), all.obstacle.or(one.obstacle));
+                }
+                all
+            }
+            (None, Some(group)) => {
+                of_group(parts, &registry, group, Some(restoration.source())).await?
+            }
+            (None, None) => Target::default(),
+        };
+    let down = restoration.awaits(&registry, &running);
+    let nowhere = || "no node can take it: see their disks and `limits.groups_max`".to_owned();
+    target.obstacle = (target.obstacle)
+        .or(down.map(|node| format!("node {node} does not run. {ADVICE}")))
+        .or(restoration.is_nowhere().then(nowhere));
+    target.warning = warning(&registry, &restoration, &running);
+    Ok((target, restoration))
+}
+
+/// The registry, once it can take a restore.
+async fn prepared(parts: &Arc<NodeParts>) -> Outcome<Arc<Registry>> {
+    let registry = checked_change::current(parts).await?;
+    if registry.version() < WITH_FILES {
+        return Err(match version_raise::to_at_least(parts, &registry, WITH_FILES) {
+            Ok(_) => Unavailable("the cluster version is being raised".into()),
+            Err(held @ Refusal::VersionHeld(_)) => Refused(held.to_string()),
+            Err(older) => Unavailable(older.to_string()),
+        });
+    }
+    let starting =
+        members(&registry).find(|it| is_connected(parts, *it) && registry.labels(*it).is_none());
+    starting.map_or(Ok(registry), |node| Err(Unavailable(format!("node {node} is still joining"))))
+}
+
+fn members(registry: &Registry) -> impl Iterator<Item = NodeId> {
+    registry.nodes().iter().filter(|(_, it)| it.is_member() && it.data != 0).map(|(id, _)| *id)
+}
+
+/// With the members that run.
+fn fitted(
+    parts: &NodeParts,
+    registry: &Registry,
+    restoration: Restoration,
+) -> (Restoration, BTreeSet<NodeId>) {
+    let mut usages = metadata_calls::usages(parts);
+    usages.retain(|node, _| is_connected(parts, *node));
+    let full = usages.iter().filter(|(_, it)| it.disk.is_some_and(planner::is_too_full));
+    let nodes = RestoreNodes {
+        running: members(registry).filter(|node| is_connected(parts, *node)).collect(),
+        full: full.map(|(node, _)| *node).collect(),
+    };
+    let fitted = restoration.fitted(registry, &nodes, |rule, kept| {
+        balancer::for_restore(registry, &usages, rule, kept)
+    });
+    (fitted, nodes.running)
+}
+
+fn warning(
+    registry: &Registry,
+    restoration: &Restoration,
+    running: &BTreeSet<NodeId>,
+) -> Option<String> {
+    if let Some(topic) = restoration.oversized_topic(registry) {
+        let (name, voters) = (topic.name(), topic.config().spread.voters);
+        let refuses = usize::from(topic.min_in_sync()) > running.len();
+        let effect = if refuses { "refuses writes" } else { "lacks replicas" };
+        return Some(format!(
+            "topic {name:?} asks for {voters} voters, and {effect} until you add nodes or alter it"
+        ));
+    }
+    let down = members(registry).find(|node| !running.contains(node))?;
+    Some(format!("node {down} does not run, and gets its replicas when it returns"))
+}
+
+/// What a group holds, as far as its replicas answer. `source` names the backup that is meant for it.
+async fn of_group(
+    parts: &Arc<NodeParts>,
+    registry: &Registry,
+    group: GroupId,
+    source: Option<u64>,
+) -> Outcome<Target> {
+    let (replicas, errors) = positions::of_group(parts, group, true).await;
+    let mut down = positions::nodes_of(parts, group);
+    down.retain(|node| !is_connected(parts, *node));
+    let (restored, seed) = registry.restored_from(group);
+    let seeded =
+        seed.map(|seed| replicas.0.get(&seed.node).filter(|it| it.replica == seed.replica.get()));
+    let is_unfilled = seeded == Some(None)
+        && replicas.0.is_empty()
+        && seed.is_some_and(|it| !down.contains(&it.node));
+    // Replicas on nodes that are down have no acknowledged write that a quorum lacks, and get none.
+    let is_known = errors.is_empty()
+        || errors.len() <= down.len() && (is_unfilled || replicas.is_quorum(|_| true));
+    let is_same = source == Some(restored);
+    let holds = match seeded {
+        _ if is_unfilled && is_known => Holds::Nothing,
+        Some(Some(seed)) if is_same && seed.fault.is_some() => Holds::Data,
+        Some(Some(_)) if is_same && has_all_but(&replicas, registry, group, &down) => {
+            Holds::Restored
+        }
+        Some(Some(_)) if is_same => Holds::Copying,
+        None if is_same => Holds::Restored,
+        _ if replicas
+            .0
+            .values()
+            .any(|it| it.fault.is_some() || it.version.is_some() && !it.is_empty) =>
+        {
+            Holds::Data
+        }
+        _ if replicas.0.values().all(|it| it.is_empty && it.applied == it.last) => Holds::Nothing,
+        _ => return Err(Unavailable("its replicas are busy".into())),
+    };
+    Ok(Target {
+        holds,
+        obstacle: errors.first().filter(|_| !is_known).map(|error| format!("{error}. {ADVICE}")),
+        undeleted: undeleted(parts, registry, group).map(NodeId::get),
+        ..Target::default()
+    })
+}
+
+/// Whether a group has several voters, and lacks only replicas on nodes that are `down`. It is settled when those return.
+fn has_all_but(
+    replicas: &Survivors,
+    registry: &Registry,
+    group: GroupId,
+    down: &BTreeSet<NodeId>,
+) -> bool {
+    let nodes = registry.assignment(group).unwrap_or_default().nodes();
+    !nodes.is_disjoint(down)
+        && nodes.difference(down).all(|node| replicas.0.contains_key(node))
+        && replicas.voter_sets().all(|voters| voters.len() > 1)
+}
+
+pub(super) async fn begin(
+    parts: &Arc<NodeParts>,
+    restoration: Restoration,
+    replaces: bool,
+) -> Outcome<Seed> {
+    let registry = checked_change::current(parts).await?;
+    let existing = registry.group_named(restoration.name());
+    if let Some((group, seed)) = existing.and_then(|it| Some((it, registry.restored_from(it).1?))) {
+        // Else it might be installed, and take writes, right after it was seen to be empty.
+        call(parts, seed.node, Kind::CancelRestore(group.get())).await?;
+    }
+    drop(registry);
+    let (Target { holds, obstacle, replaces_topic, .. }, fitted) = look(parts, restoration).await?;
+    let had_data = holds > Holds::Nothing;
+    if had_data && !replaces {
+        return Err(Refused("it holds data, which only a replacement may overwrite".into()));
+    }
+    if replaces_topic && fitted.index() != Some(0) {
+        return Err(RegistryError::from(Refusal::OtherTopic).into());
+    }
+    obstacle.map_or(Ok(()), |why| Err(Unavailable(why)))?;
+    let name = fitted.title();
+    let accepted = registry_client::insist(parts, Command::Restore(Box::new(fitted))).await?;
+    let group = accepted.group.unwrap_or_default();
+    tracing::warn!(%group, name, had_data, replaces_topic, "a group is being restored");
+    let seed = checked_change::current(parts).await?.restored_from(group).1;
+    let seed = seed.ok_or_else(|| Refused("it was changed by somebody else meanwhile".into()))?;
+    Ok(Seed { node: seed.node.get(), group: group.get(), replica: seed.replica.get() })
+}

@@ -1,0 +1,262 @@
+//! What the operator does, and what must hold after each step.
+
+use std::collections::BTreeSet;
+use std::num::NonZeroUsize;
+use std::time::Duration;
+
+use polyraft::backup::{self, Backup, BackupOptions, RestoreOptions};
+use polyraft::recovery::Fate;
+use polyraft::{NodeId, REGISTRY_GROUP, Role};
+use tokio::time::{sleep, timeout};
+
+use super::bank::{self, Entry};
+use super::{Operator, records};
+use crate::harness::memory_node::{NodeFile, address};
+use crate::sim::nodes::world::CALM;
+
+/// A backup of all groups.
+pub struct Taken {
+    backup: Backup,
+    /// What was acknowledged before it began.
+    due: Vec<Entry>,
+    /// Whether it is the last one before a recovery or a new cluster.
+    must_stay: bool,
+}
+
+impl Operator {
+    pub(super) async fn act(&mut self) {
+        match self.world.dice.below(9) {
+            0..3 => self.back_up_carelessly().await,
+            3 => self.restore_all(false).await,
+            4 => self.restore_all(true).await,
+            5 => self.restore_topic().await,
+            6 | 7 => self.recover().await,
+            _ => self.replace_node().await,
+        }
+    }
+
+    async fn back_up_carelessly(&mut self) {
+        let (api, mut options) = (self.api(), BackupOptions::default());
+        if self.world.dice.per_mille(400) {
+            options.groups =
+                vec![self.world.dice.pick(&[bank::TOPIC, records::TOPIC, "t/1"]).into()];
+        }
+        let patience = Duration::from_millis(self.world.dice.below(1_500));
+        match timeout(patience, api.backup(self.folder.path(), options)).await {
+            Ok(taken) if taken.as_ref().expect("every node runs").manifest.is_of_all_groups => {}
+            Ok(_) => self.world.note("partial backup", String::new),
+            Err(_) => self.world.note("backup interrupted", String::new),
+        }
+        self.world.pass_up_to(1_000).await;
+        self.back_up_all().await;
+    }
+
+    /// Sometimes another node crashes meanwhile, and stays down.
+    pub(super) async fn back_up_all(&mut self) {
+        let (api, folder, mut options) =
+            (self.api(), self.folder.path().to_owned(), BackupOptions::default());
+        options.keep = NonZeroUsize::new(self.world.dice.below(3) as usize);
+        let due = self.books.acknowledged.borrow().clone();
+        let victim = Some(self.world.any_running().id)
+            .filter(|it| *it != api.id() && self.world.dice.per_mille(400));
+        let taking = actix::spawn(async move { api.backup(folder, options).await });
+        self.world.pass_up_to(500).await;
+        let remains = match victim {
+            Some(node) => Some((node, self.crash(node).await)),
+            None => None,
+        };
+        let backup = taking.await.expect("it does not panic").expect("most nodes run");
+        remains.into_iter().for_each(|(node, remains)| self.start(node, remains));
+        let manifest = &backup.manifest;
+        assert!(manifest.is_complete() && manifest.is_of_one_moment(), "{manifest:?}");
+        assert!(victim.is_some() || backup.longest_hold < Duration::from_secs(1));
+        backup::verify(&backup.dir).expect("nothing has touched it");
+        self.assert_one_moment(&backup);
+        self.world.note("backed up", || format!("{} bytes", backup.copied_bytes));
+        for earlier in self.taken.extract_if(.., |it| !it.backup.dir.exists()) {
+            assert!(!earlier.must_stay, "the last backup before a recovery is deleted");
+            self.world.note("pruned", String::new);
+        }
+        self.taken.push(Taken { backup, due, must_stay: false });
+        self.settle().await;
+    }
+
+    /// It has no command that was sent after one that it lacks had been acknowledged.
+    fn assert_one_moment(&self, backup: &Backup) {
+        let is_saved = |entry: &&Entry| {
+            backup
+                .manifest
+                .groups
+                .iter()
+                .any(|it| it.group == entry.group.get() && it.index >= entry.index)
+        };
+        let all = self.books.acknowledged.borrow();
+        let first_lacking = all.iter().position(|entry| !is_saved(&entry)).unwrap_or(all.len());
+        let late = all.iter().filter(is_saved).find(|entry| entry.sent_after > first_lacking);
+        assert!(
+            late.is_none(),
+            "the backup has {late:?}, but not the earlier {:?}",
+            all[first_lacking]
+        );
+    }
+
+    /// Repeats it after an interruption, as the manual says.
+    async fn restore(&mut self, groups: &[&str], replace: bool) -> Backup {
+        let (api, mut options) = (self.api(), RestoreOptions::default());
+        options.groups = groups.iter().map(ToString::to_string).collect();
+        options.replace = replace;
+        let patience = Duration::from_millis(self.world.dice.below(3_000));
+        let is_interrupted = self.world.dice.per_mille(300);
+        if is_interrupted
+            && timeout(patience, api.restore(self.folder.path(), options.clone())).await.is_err()
+        {
+            self.world.note("restore interrupted", String::new);
+            self.world.pass(1_000).await;
+        }
+        let restored = tokio::select! {
+            biased;
+            restored = api.restore(self.folder.path(), options) => restored,
+            () = self.await_mixed_states(), if groups.is_empty() && replace => {
+                panic!("a restored group serves beside one with its old state")
+            }
+        };
+        let restored =
+            restored.unwrap_or_else(|error| panic!("{error}\n{}", self.world.describe()));
+        assert_eq!(restored.copying, [""; 0]);
+        self.records.accept_loss();
+        restored.backup
+    }
+
+    /// A restored group's index is the time of its restore.
+    async fn await_mixed_states(&self) {
+        let began_us = self.world.cluster.nodes[0].api.fitness().time_ms() * 1_000;
+        loop {
+            let all = self.world.cluster.nodes.iter().flat_map(|node| node.api.status().groups);
+            let leaders = all.filter(|it| {
+                it.role == Role::Leader && it.group != REGISTRY_GROUP && !it.health.is_out()
+            });
+            if BTreeSet::from_iter(leaders.map(|it| it.last.get() >= began_us)).len() == 2 {
+                return;
+            }
+            sleep(Duration::from_millis(200)).await;
+        }
+    }
+
+    async fn restore_all(&mut self, is_new_cluster: bool) {
+        self.stop_clients().await;
+        if is_new_cluster {
+            for node in self.world.running() {
+                self.crash(node).await;
+            }
+            self.bootstrap().await;
+            self.records.find_coordinator(&mut 0).await;
+            self.taken.last_mut().expect("the run begins with one").must_stay = true;
+        }
+        let chosen = self.restore(&[], !is_new_cluster).await;
+        let last = self.taken.last().expect("the run begins with one");
+        assert_eq!(chosen.dir, last.backup.dir);
+        self.books.assert_balanced().await;
+        self.books.assert_has(&last.due).await;
+        self.books.acknowledged.borrow_mut().clear();
+        self.world
+            .note(if is_new_cluster { "new cluster" } else { "restored in place" }, String::new);
+    }
+
+    /// Its clients go on, and their group keeps its offsets.
+    async fn restore_topic(&mut self) {
+        self.restore(&[records::TOPIC], true).await;
+        self.world.note("topic restored", String::new);
+    }
+
+    /// Three nodes are destroyed, after the others were cut off for a while.
+    async fn recover(&mut self) {
+        let mut survivors = self.world.running();
+        let dead = [(); 3]
+            .map(|()| survivors.remove(self.world.dice.below(survivors.len() as u64) as usize));
+        self.world.set_cut(survivors);
+        self.world.pass_up_to(6_000).await;
+        for node in dead {
+            self.crash(node).await;
+        }
+        self.world.set_cut([]);
+        self.stop_clients().await;
+        self.world.pass(3_000).await;
+        let api = self.api();
+        let mut kept = self.books.acknowledged.take();
+        match api.plan_recovery(dead, []).await {
+            // They were one zone.
+            Err(error) => assert!(error.to_string().contains("nothing to recover"), "{error}"),
+            Ok(plan) => {
+                api.recover(&plan)
+                    .await
+                    .unwrap_or_else(|it| panic!("{it}\n{}", self.world.describe()));
+                kept.retain(|entry| {
+                    match plan
+                        .groups
+                        .iter()
+                        .find(|it| it.group == entry.group.get())
+                        .map(|it| &it.fate)
+                    {
+                        Some(Fate::Recovered(survivor)) => entry.index <= survivor.commit,
+                        fate => fate.is_none(),
+                    }
+                });
+                self.taken.last_mut().expect("the run begins with one").must_stay = true;
+                self.records.accept_loss();
+                self.world.note("recovered", || format!("{plan:?}"));
+            }
+        }
+        self.bring_back(dead).await;
+        self.books.assert_has(&kept).await;
+        self.books.reconcile().await;
+    }
+
+    /// The dead nodes return empty. What was lost comes from the backup, or empty.
+    async fn bring_back(&mut self, dead: [NodeId; 3]) {
+        let api = self.api();
+        for node in dead {
+            self.world.files.insert(node, NodeFile::new(self.world.files.keys().copied(), &[]));
+            self.start_empty(node);
+        }
+        let are_back = self.world.wait_for(CALM.as_millis() as u64, |world| {
+            dead.iter()
+                .all(|node| api.metadata().nodes()[node].data == world.node(*node).parts.data)
+                && api.open_changes() == 0
+        });
+        assert!(are_back.await, "{}", self.world.describe());
+        let mut lost = api.health().await.lost_partitions();
+        if !lost.is_empty() && self.world.dice.per_mille(500) {
+            api.recreate_partitions(&std::mem::take(&mut lost)).await.expect("every node runs");
+            self.world.note("recreated", String::new);
+        }
+        lost.extend(
+            api.metadata().group_named(bank::PINNED).is_none().then(|| bank::PINNED.into()),
+        );
+        if !lost.is_empty() {
+            self.restore(&Vec::from_iter(lost.iter().map(String::as_str)), false).await;
+            self.world.note("lost groups restored", String::new);
+        }
+    }
+
+    /// A new node joins, and one of its zone is drained and removed.
+    async fn replace_node(&mut self) {
+        let new = NodeId::new(self.world.next_number());
+        let (api, mut others) = (self.api(), self.world.running());
+        api.add_node(new, address(new)).await.expect("every node runs");
+        self.world.files.insert(new, NodeFile::new(others.iter().copied().chain([new]), &[]));
+        self.start_empty(new);
+        self.settle().await;
+        others.retain(|node| self.zone_of(*node) == self.zone_of(new));
+        let (old, api) = (self.world.dice.pick(&others), self.world.node(new).api.clone());
+        api.drain(old).await.expect("every node runs");
+        self.world.pass_up_to(2_000).await;
+        api.remove_node(old, false).await.expect("every node runs");
+        let has_left = self
+            .world
+            .wait_for(CALM.as_millis() as u64, |_| api.metadata().nodes()[&old].data == 0);
+        assert!(has_left.await, "{}", self.world.describe());
+        self.crash(old).await;
+        self.world.files.remove(&old);
+        self.world.note("node replaced", || format!("{old} by {new}"));
+    }
+}
