@@ -153,11 +153,15 @@ async fn a_resumed_backup_is_current_and_the_next_reads_only_what_has_changed() 
     write(node, "b", "y").await;
     let mut pruning = BackupOptions::default();
     pruning.keep = 1.try_into().ok();
-    let next = node.backup(&dir, pruning).await.unwrap();
+    let next = node.backup(&dir, pruning.clone()).await.unwrap();
     assert_eq!(next.manifest.groups.iter().filter(|it| !it.is_unchanged).count(), 1);
     assert!(next.copied_bytes < 2 * next.manifest.groups[1].bytes, "{next:?}");
     assert_eq!(backup::verify(&dir).unwrap().manifest, next.manifest);
     assert_eq!(fs::read_dir(&dir).unwrap().count(), 2, "one backup, and the lock");
+
+    fs::write(next.dir.join("registry"), "damaged").unwrap();
+    let notes = node.backup(&dir, pruning).await.unwrap().notes;
+    assert!(next.dir.exists() && notes[0].contains("cannot be read"), "{notes:?}");
     cluster.stop().await;
 }
 

@@ -6,6 +6,7 @@
 //!
 //! Promise: the group serves nothing before all of it is here, and never beside a quorum of its earlier state.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -100,9 +101,16 @@ fn check(
 pub fn undeleted(parts: &NodeParts, registry: &Registry, group: GroupId) -> Option<NodeId> {
     let replicas = registry.groups().get(&group)?.replicas.values();
     let old = replicas.filter(|it| it.state == ReplicaState::Retired).map(|it| it.node);
-    let (up, down): (Vec<_>, Vec<_>) = old.partition(|node| is_connected(parts, *node));
-    let is_minority = 2 * down.len() < registry.assignment(group)?.voters.len();
-    up.first().or(down.first().filter(|_| !is_minority)).copied()
+    let (up, down): (BTreeSet<_>, _) = old.partition(|node| is_connected(parts, *node));
+    up.first().copied().or_else(|| awaited(registry, group, &down))
+}
+
+/// One of a group's nodes that are `down`, if together they may have a quorum. Those whose data is given up do not count.
+pub fn awaited(registry: &Registry, group: GroupId, down: &BTreeSet<NodeId>) -> Option<NodeId> {
+    let with_data = || registry.nodes().iter().filter(|(_, it)| it.data != 0).map(|(id, _)| *id);
+    let down = Vec::from_iter(with_data().filter(|node| down.contains(node)));
+    let voters = registry.voters_asked(group).min(with_data().count());
+    down.first().copied().filter(|_| 2 * down.len() >= voters)
 }
 
 impl Sink {

@@ -98,6 +98,9 @@ pub(super) struct Feed {
     /// The same of earlier restores, the oldest first.
     #[prost(message, repeated, tag = "6")]
     earlier: Vec<Gap>,
+    /// What `missed` was before a restore raised it for release 0.1.2, which does not know `earlier`.
+    #[prost(uint64, tag = "7")]
+    missed_before: u64,
 }
 
 impl Feed {
@@ -139,6 +142,10 @@ impl Feed {
 
     /// The log has jumped from the entry `from` to `to`.
     pub fn lose(&mut self, state: &mut dyn State, from: u64, to: u64) -> Result<(), StateError> {
+        if self.resumed_after > 0 {
+            (self.missed_before, self.missed) =
+                (self.missed_beside_gaps(), self.missed.max(self.resumed_after));
+        }
         self.earlier.extend(self.last_restore().map(Gap::from));
         if self.earlier.len() > GAPS_MAX {
             // Readers between the two oldest begin anew, although they have lost nothing.
@@ -146,6 +153,11 @@ impl Feed {
         }
         (self.kept_upto, self.resumed_after) = (from, to);
         rows::put(state, &rows::key(Kind::Feed, &[]), self)
+    }
+
+    fn missed_beside_gaps(&self) -> u64 {
+        let is_raised = self.earlier.last().is_some_and(|gap| gap.resumed_after == self.missed);
+        if is_raised { self.missed_before } else { self.missed }
     }
 
     pub fn last_restore(&self) -> Option<Restore> {
@@ -161,7 +173,8 @@ impl Feed {
         applied: LogIndex,
         untold: Option<Restore>,
     ) -> Result<Page, StateError> {
-        let mut page = Page { floor: self.trimmed.max(self.missed), ..Page::default() };
+        let mut page =
+            Page { floor: self.trimmed.max(self.missed_beside_gaps()), ..Page::default() };
         let latest = self.last_restore().into_iter().chain(untold).map(Gap::from);
         for gap in self.earlier.iter().copied().chain(latest) {
             if (at.index, at.position) > (gap.kept_upto + 1, 0) && at.index <= gap.resumed_after {

@@ -19,7 +19,7 @@ use crate::protocol::incremental_alter_configs::{
     IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
 };
 use crate::security::Caller;
-use crate::topic_settings::{SETTINGS, Setting, items, quoted};
+use crate::topic_settings::{RETENTION_HOLD_SETTING, SETTINGS, Setting, items, quoted};
 
 // Kafka's operations on one setting.
 const SET: i8 = 0;
@@ -144,7 +144,11 @@ impl Alteration<'_> {
         asked: &AlterConfigsResource,
     ) -> Result<TopicConfig, Failure> {
         if self.resets_others {
-            SETTINGS.iter().for_each(|setting| setting.reset(&mut config));
+            // A tool that applies its own settings again knows nothing of a restore.
+            SETTINGS
+                .iter()
+                .filter(|it| it.name != RETENTION_HOLD_SETTING)
+                .for_each(|setting| setting.reset(&mut config));
         }
         let outcome = asked.configs.iter().try_for_each(|change| apply(&mut config, change));
         outcome.map(|()| config).map_err(Failure::invalid_config)

@@ -206,6 +206,17 @@ impl Lookup<'_> {
     }
 }
 
+/// A lost partition is listed too, or producers would spread their keys over the others.
+fn lost(index: u32) -> MetadataResponsePartition {
+    MetadataResponsePartition {
+        error_code: ErrorCode::LEADER_NOT_AVAILABLE,
+        partition_index: index as i32,
+        leader_id: -1,
+        leader_epoch: -1,
+        ..Default::default()
+    }
+}
+
 /// The cluster at one moment.
 struct View<'a> {
     cluster: &'a Cluster,
@@ -218,9 +229,10 @@ impl View<'_> {
         consume_budget().await;
         let topic = names::topic_by_id(self.registry, answer.topic_id);
         let Some(topic) = topic.filter(|_| answer.error_code == ErrorCode::NONE) else { return };
-        for partition in Partition::all(self.registry, topic) {
+        for index in 0..topic.partitions() {
             consume_budget().await;
-            answer.partitions.push(self.describe(partition));
+            let partition = Partition::of(self.registry, topic, index);
+            answer.partitions.push(partition.map_or_else(|| lost(index), |it| self.describe(it)));
         }
     }
 

@@ -73,7 +73,8 @@ impl<'a> Partition<'a> {
         (0..topic.partitions()).filter_map(|index| Self::of(registry, topic, index))
     }
 
-    fn of(registry: &Registry, topic: &'a Topic, index: u32) -> Option<Self> {
+    /// `None` if it is lost.
+    pub fn of(registry: &Registry, topic: &'a Topic, index: u32) -> Option<Self> {
         Some(Self { topic, index, group: registry.partition(topic, index)? })
     }
 }

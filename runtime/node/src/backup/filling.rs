@@ -117,7 +117,7 @@ async fn check(
         }
         let other_topic = job.restoration.topic().filter(|_| replaces_topic);
         if replaces_topic && !job.is_of_whole_topic {
-            let why = "another topic has this name by now: restore the whole topic, over that one or under another name";
+            let why = "another topic has this name by now: delete it, or restore the whole topic with its partition 0, over that one or under another name";
             obstacle = Some(why.into());
         } else if holds > Holds::Nothing {
             filled.replaced.push(other_topic.map_or(&title[..], |it| it.name()).to_owned());

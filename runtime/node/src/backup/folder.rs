@@ -25,6 +25,9 @@ use super::{Backup, BackupError, Manifest, SavedGroup, manifest};
 
 const UNFINISHED: &str = "unfinished";
 const PROGRESS_FILE: &str = "progress";
+/// A backup that was just cancelled keeps the lock until its last write has ended.
+const LOCK_PAUSE: Duration = Duration::from_millis(50);
+const LOCK_PAUSES_MAX: u32 = 100;
 /// An interrupted backup that began earlier is not continued.
 const RESUMED_WITHIN_MS: u64 = 12 * 60 * 60 * 1_000;
 
@@ -116,9 +119,14 @@ impl Unfinished {
         check_continued(above, registry)?;
         let path = above.join("lock");
         let lock = File::options().create(true).append(true).open(&path).map_err(failed(&path))?;
-        if rustix::fs::flock(&lock, NonBlockingLockExclusive) == Err(rustix::io::Errno::WOULDBLOCK)
+        let mut pauses = 0..LOCK_PAUSES_MAX;
+        while rustix::fs::flock(&lock, NonBlockingLockExclusive)
+            == Err(rustix::io::Errno::WOULDBLOCK)
         {
-            return Err(unfit(above, "another backup is being written to this folder"));
+            pauses
+                .next()
+                .ok_or_else(|| unfit(above, "another backup is being written to this folder"))?;
+            std::thread::sleep(LOCK_PAUSE);
         }
         let dir = above.join(UNFINISHED);
         let (began_ms, resumed) =

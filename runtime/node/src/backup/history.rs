@@ -6,12 +6,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
+use polyraft_core::cluster::registry::GroupRecord;
 use polyraft_core::ids::NodeId;
 use polyraft_core::mutation::Mutation;
 
 use super::files::{self, failed};
 use super::folder::{self, unfit};
 use super::{Backup, BackupError, Manifest, SavedGroup};
+
+const UNREADABLE: &str =
+    "it cannot be read, so it may have what no other has; verify or delete it yourself";
 
 /// The backup in `dir`, or the one below it that has most of the groups which are `asked` for. That is the newest, unless it was
 /// taken without a quorum: its replicas may have been away for long.
@@ -75,32 +79,41 @@ struct Walk {
     given_up: Option<BTreeSet<(NodeId, u64)>>,
     /// The data directories of that backup's nodes. A new cluster has none of the old one's.
     directories: BTreeSet<u64>,
+    /// The names of its groups.
+    names: BTreeSet<String>,
     has_moment: bool,
 }
 
 impl Walk {
     /// Why the next backup must stay, however many later ones there are.
     fn protects(&mut self, backup: &Backup) -> Option<&'static str> {
-        let registry = files::read_registry(backup).ok()?;
+        let Ok(registry) = files::read_registry(backup) else { return Some(UNREADABLE) };
         let given_up = BTreeSet::from_iter(registry.given_up());
         let directories =
             BTreeSet::from_iter(registry.nodes().values().map(|it| it.data).filter(|it| *it != 0));
         let is_of_earlier_cluster =
             !directories.is_empty() && self.directories.is_disjoint(&directories);
-        let is_before_loss = self
-            .given_up
-            .as_ref()
-            .is_some_and(|later| is_of_earlier_cluster || !later.is_subset(&given_up));
+        let went_with_its_nodes = |it: &GroupRecord| {
+            !it.is_removed
+                && !it.replicas.is_empty()
+                && !self.names.contains(&it.name)
+                && it.replicas.values().all(|replica| !self.directories.contains(&replica.data))
+        };
+        let has_lost_group = registry.groups().values().any(went_with_its_nodes);
+        let is_before_loss = self.given_up.as_ref().is_some_and(|later| {
+            is_of_earlier_cluster || has_lost_group || !later.is_subset(&given_up)
+        });
         let is_moment = backup.manifest.is_complete() && backup.manifest.is_of_one_moment();
         let is_last_moment = is_moment && !self.has_moment && self.given_up.is_some();
         if backup.manifest.is_complete() {
             self.given_up = Some(given_up);
             self.directories = directories;
+            self.names = backup.manifest.groups.iter().map(|it| it.name.clone()).collect();
             self.has_moment |= is_moment;
         }
         match is_before_loss && !Mutation::PrunedAfterLoss.is_on() {
             true => Some(
-                "it may have what a recovery or a new cluster has lost since; delete it yourself once that is not needed",
+                "it may have what was lost with nodes since; delete it yourself once that is not needed",
             ),
             false => is_last_moment.then_some("no later backup is of one moment"),
         }
@@ -115,14 +128,14 @@ pub(super) fn list(dir: &Path) -> Result<Vec<Result<Backup, BackupError>>, Backu
     }
     let mut walk = Walk::default();
     let mut noted = |it: Backup| {
-        let notes = walk.protects(&it).map(|why| kept(&it, why)).into_iter().collect();
+        let notes = walk.protects(&it).map(|why| kept(&it.dir, why)).into_iter().collect();
         Backup { notes, ..it }
     };
     Ok(all.into_iter().map(|dir| folder::read(dir).map(&mut noted)).collect())
 }
 
-fn kept(backup: &Backup, why: &str) -> String {
-    format!("{} is kept: {why}", backup.dir.display())
+fn kept(dir: &Path, why: &str) -> String {
+    format!("{} is kept: {why}", dir.display())
 }
 
 /// Deletes what is older than the newest `keep` complete backups, but never `own`, whatever the clock says. Returns a sentence for
@@ -133,7 +146,10 @@ pub(super) fn prune(dir: &Path, own: &Backup, keep: usize) -> Result<Vec<String>
     walk.protects(own);
     for path in folder::backups(dir)?.into_iter().filter(|it| *it != own.dir) {
         let backup = folder::read(path.clone()).ok();
-        let note = backup.as_ref().and_then(|it| Some(kept(it, walk.protects(it)?)));
+        let note = backup
+            .as_ref()
+            .map_or(Some(UNREADABLE), |it| walk.protects(it))
+            .map(|why| kept(&path, why));
         if complete < keep {
             complete += usize::from(backup.is_some_and(|it| it.manifest.is_complete()));
         } else if note.is_some() {

@@ -2,6 +2,7 @@
 //!
 //! Not here: the steps in the cluster (`filling`).
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -60,10 +61,14 @@ pub async fn restore(
         .iter()
         .filter_map(Restoration::topic)
         .any(|it| options.settings.contains_key(it.kind()));
+    let topic_of = |it: &Restoration| it.topic().map(|topic| topic.id());
+    let with_first =
+        BTreeSet::from_iter(restorations.iter().filter(|it| it.index() == Some(0)).map(topic_of));
     let job = |(group, restoration): (SavedGroup, Restoration)| Job {
+        is_of_whole_topic: with_first.contains(&topic_of(&restoration))
+            && (options.groups.is_empty() || is_topic_named(&group, &options)),
         restoration: Arc::new(restoration),
         bytes: group.total_bytes(),
-        is_of_whole_topic: options.groups.is_empty() || is_topic_named(&group, &options),
         chunks: Box::new(group_files::snapshot(backup.dir.clone(), group)),
     };
     let jobs = groups.into_iter().zip(restorations).map(job).collect();
@@ -74,10 +79,7 @@ pub async fn restore(
         && catalogue.cluster_version < WITH_MOMENTS
         && transfer::catalogue(cluster).await?.0.cluster_version < WITH_MOMENTS
     {
-        warnings.push(format!(
-            "below cluster version {WITH_MOMENTS}, topics that exist get no hold on their retention, and lost offsets are given \
-             again: reset the offsets of their consumers"
-        ));
+        warnings.push(transfer::WITHOUT_SETTINGS.into());
     }
     let Filled { restored, replaced, skipped, copying, .. } = filled;
     Ok(Restored { backup, restored, replaced, skipped, copying, warnings })

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use polyraft_actors::control::maintenance::{
-    Outcome, Refused, Unavailable, call, is_connected, positions, undeleted,
+    Outcome, Refused, Unavailable, awaited, call, is_connected, positions, undeleted,
 };
 use polyraft_actors::control::{checked_change, metadata_calls, registry_client, version_raise};
 use polyraft_actors::node::node_parts::NodeParts;
@@ -130,8 +130,9 @@ async fn of_group(
     let is_unfilled = seeded == Some(None)
         && replicas.0.is_empty()
         && seed.is_some_and(|it| !down.contains(&it.node));
+    let given_up = down.iter().filter(|it| registry.nodes().get(it).is_none_or(|it| it.data == 0));
     // Replicas on nodes that are down have no acknowledged write that a quorum lacks, and get none.
-    let is_known = errors.is_empty()
+    let is_known = errors.len() <= given_up.count()
         || errors.len() <= down.len() && (is_unfilled || replicas.is_quorum(|_| true));
     let is_same = source == Some(restored);
     let holds = match seeded {
@@ -152,9 +153,12 @@ async fn of_group(
         _ if replicas.0.values().all(|it| it.is_empty && it.applied == it.last) => Holds::Nothing,
         _ => return Err(Unavailable("its replicas are busy".into())),
     };
+    let unknown = errors.first().filter(|_| !is_known).map(ToString::to_string);
+    let undeletable =
+        awaited(registry, group, &down).map(|node| format!("node {node} does not run"));
     Ok(Target {
         holds,
-        obstacle: errors.first().filter(|_| !is_known).map(|error| format!("{error}. {ADVICE}")),
+        obstacle: unknown.or(undeletable).map(|why| format!("{why}. {ADVICE}")),
         undeleted: undeleted(parts, registry, group).map(NodeId::get),
         ..Target::default()
     })

@@ -25,6 +25,9 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{BackupError, Progress, ProgressHook, SavedGroup};
 
+/// The warning of a restore that could not give topics its settings.
+pub const WITHOUT_SETTINGS: &str = "below cluster version 13, retention may delete restored records at once, and lost offsets are \
+     given again: reset the offsets of their consumers";
 /// How long a step is repeated while the cluster is unavailable: an election, or a restart of the node that is asked.
 pub(super) const RETRY_MAX: Duration = Duration::from_secs(15);
 /// How long the earlier replicas of a group may take to be deleted.

@@ -114,7 +114,8 @@ pub(crate) fn way_past(risks: &[Risk]) -> String {
         false => (
             "accept-data-loss",
             ". It restores no quorum: a keyspace without one stays where it is until its nodes return with their \
-             data, or until `polyraft cluster recover`",
+             data, or until `polyraft cluster recover`. If a dead node had the only copy of a partition, all groups that only it \
+             had are deleted",
         ),
     };
     let key = flag.replace('-', "_");

@@ -191,6 +191,9 @@ impl Restoration {
     ) -> Self {
         let existing = registry.group_named(&self.name);
         let is_newest = registry.version() >= WITH_MOMENTS;
+        if !is_newest {
+            self.settings.clear();
+        }
         self.fit_topic(registry);
         match existing {
             Some(group) => self = self.placed_as(registry, group),
@@ -209,7 +212,6 @@ impl Restoration {
         }
         if !is_newest {
             self.layout.voters_asked = 0;
-            self.settings.clear();
         }
         Self {
             is_placed_anew: is_newest,

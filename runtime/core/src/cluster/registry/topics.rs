@@ -107,7 +107,11 @@ impl TopicDraft {
         if config.voters_max == topic.config.voters_max
             && config.spread.voters != topic.config.spread.voters
         {
-            config.voters_max = None;
+            // A service would give its internal topic the default limit again.
+            config.voters_max = config
+                .voters_max
+                .filter(|_| topic.name.starts_with("__"))
+                .and(Some(config.spread.voters));
         }
         // The default would rise before the new voters are there.
         if topic.config.spread.voters == 1 && config.spread.voters > 1 {

@@ -148,3 +148,22 @@ async fn a_cluster_has_only_brokers_to_describe() {
         assert_eq!((described.error_code, described.brokers.len()), expected);
     }
 }
+
+#[tokio::test]
+async fn a_lost_partition_is_listed_without_a_leader_until_it_is_recreated() {
+    let (cluster, dir) = (start(1).await, tempfile::tempdir().unwrap());
+    let (broker, node) = (&cluster.brokers[0], &cluster.brokers[0].node);
+    create(broker, topic("t", 2, 1)).await;
+    node.backup(&dir, Default::default()).await.unwrap();
+    let old = node.metadata().topic("t").unwrap().clone();
+    node.delete_topic(old.id(), old.epoch()).await.unwrap();
+    until(async || (node.open_changes() == 0).then_some(())).await;
+    let mut first = polyraft::backup::RestoreOptions::default();
+    first.groups = vec!["t/0".into()];
+    node.restore(&dir, first).await.unwrap();
+
+    let lost = partitions(broker, "t").await.remove(1);
+    assert_eq!((lost.error_code, lost.leader_id), (ErrorCode::LEADER_NOT_AVAILABLE, -1));
+    node.recreate_partitions(&["t".into()]).await.unwrap();
+    assert_eq!(replica_lists(broker, "t").await, [[1], [1]]);
+}

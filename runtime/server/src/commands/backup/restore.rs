@@ -160,7 +160,11 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), CommandError> {
     done.warnings.iter().try_for_each(|warning| print(&format!("warning: {warning}\n")))?;
     let is_of_kafka =
         |name: &str| PartitionName::parse(name).is_some_and(|it| it.kind == PARTITION_KIND);
-    if done.backup.manifest.groups.iter().any(|it| is_of_kafka(&it.name) && is_meant(&it.title)) {
+    let is_held =
+        !done.warnings.iter().any(|it| it == polyraft::backup::transfer::WITHOUT_SETTINGS);
+    if is_held
+        && done.backup.manifest.groups.iter().any(|it| is_of_kafka(&it.name) && is_meant(&it.title))
+    {
         print(&format!(
             "retention by age waits until {}; to end that earlier: polyraft topic alter TOPIC --unset {RETENTION_HOLD_SETTING}\n",
             time(held_until_ms)

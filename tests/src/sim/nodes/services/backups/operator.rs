@@ -12,6 +12,7 @@ use tokio::time::{sleep, timeout};
 use super::bank::{self, Entry};
 use super::{Operator, records};
 use crate::harness::memory_node::{NodeFile, address};
+use crate::sim::nodes::network::NODES_MAX;
 use crate::sim::nodes::world::CALM;
 
 /// A backup of all groups.
@@ -59,6 +60,12 @@ impl Operator {
         let due = self.books.acknowledged.borrow().clone();
         let victim = Some(self.world.any_running().id)
             .filter(|it| *it != api.id() && self.world.dice.per_mille(400));
+        // A slow node and more clients, so that much is written between a backup's steps.
+        let (taker, delay) = (api.id(), self.world.cluster.options.weather.delay);
+        let slow = Duration::from_millis(self.world.dice.pick(&[20, 80]));
+        self.world.node(taker).transport.set_delay(slow);
+        let clients = [(); 4]
+            .map(|()| actix::spawn(self.books.clone().transfer(self.world.dice.below(u64::MAX))));
         let taking = actix::spawn(async move { api.backup(folder, options).await });
         self.world.pass_up_to(500).await;
         let remains = match victim {
@@ -66,6 +73,8 @@ impl Operator {
             None => None,
         };
         let backup = taking.await.expect("it does not panic").expect("most nodes run");
+        clients.iter().for_each(|client| client.abort());
+        self.world.node(taker).transport.set_delay(delay);
         remains.into_iter().for_each(|(node, remains)| self.start(node, remains));
         let manifest = &backup.manifest;
         assert!(manifest.is_complete() && manifest.is_of_one_moment(), "{manifest:?}");
@@ -240,8 +249,11 @@ impl Operator {
 
     /// A new node joins, and one of its zone is drained and removed.
     async fn replace_node(&mut self) {
-        let new = NodeId::new(self.world.next_number());
         let (api, mut others) = (self.api(), self.world.running());
+        let new = NodeId::new(api.metadata().nodes().len() as u64 + 1);
+        if new.get() > NODES_MAX {
+            return;
+        }
         api.add_node(new, address(new)).await.expect("every node runs");
         self.world.files.insert(new, NodeFile::new(others.iter().copied().chain([new]), &[]));
         self.start_empty(new);
