@@ -78,6 +78,11 @@ fn members(registry: &Registry) -> impl Iterator<Item = NodeId> {
     registry.nodes().iter().filter(|(_, it)| it.is_member() && it.data != 0).map(|(id, _)| *id)
 }
 
+/// Whether a node was removed as dead, or has lost its data in a recovery.
+fn is_given_up(registry: &Registry, node: NodeId) -> bool {
+    registry.nodes().get(&node).is_none_or(|it| it.data == 0)
+}
+
 /// With the members that run.
 fn fitted(
     parts: &NodeParts,
@@ -129,8 +134,8 @@ async fn of_group(
         seed.map(|seed| replicas.0.get(&seed.node).filter(|it| it.replica == seed.replica.get()));
     let is_unfilled = seeded == Some(None)
         && replicas.0.is_empty()
-        && seed.is_some_and(|it| !down.contains(&it.node));
-    let given_up = down.iter().filter(|it| registry.nodes().get(it).is_none_or(|it| it.data == 0));
+        && seed.is_some_and(|it| !down.contains(&it.node) || is_given_up(registry, it.node));
+    let given_up = down.iter().filter(|it| is_given_up(registry, **it));
     // Replicas on nodes that are down have no acknowledged write that a quorum lacks, and get none.
     let is_known = errors.len() <= given_up.count()
         || errors.len() <= down.len() && (is_unfilled || replicas.is_quorum(|_| true));
@@ -184,7 +189,9 @@ pub(super) async fn begin(
 ) -> Outcome<Seed> {
     let registry = checked_change::current(parts).await?;
     let existing = registry.group_named(restoration.name());
-    if let Some((group, seed)) = existing.and_then(|it| Some((it, registry.restored_from(it).1?))) {
+    if let Some((group, seed)) = existing.and_then(|it| Some((it, registry.restored_from(it).1?)))
+        && !is_given_up(&registry, seed.node)
+    {
         // Else it might be installed, and take writes, right after it was seen to be empty.
         call(parts, seed.node, Kind::CancelRestore(group.get())).await?;
     }
