@@ -20,7 +20,7 @@ RECORDS_PER_SECOND = 1_000
 
 def trickle(cluster: Cluster, partitions: int, stop: threading.Event) -> list[tuple[float, float]]:
     """Writes to every partition in turn. Returns when each record was acknowledged, and how long it had waited."""
-    from confluent_kafka import Producer
+    from confluent_kafka import Producer  # type: ignore[import-not-found]
 
     producer = Producer({"bootstrap.servers": cluster.bootstrap, "log_level": 0})
     waits, errors = list[tuple[float, float]](), list[object]()

@@ -126,6 +126,7 @@ impl Unfinished {
             pauses
                 .next()
                 .ok_or_else(|| unfit(above, "another backup is being written to this folder"))?;
+            #[expect(clippy::disallowed_methods, reason = "this thread is for blocking work")]
             std::thread::sleep(LOCK_PAUSE);
         }
         let dir = above.join(UNFINISHED);
