@@ -147,7 +147,9 @@ async fn a_group_with_two_damaged_replicas_is_recovered_from_the_third() {
         cluster.wait_for_leaders().await;
     }
     let node = cluster.node(3).clone();
-    wait_until(DEADLINE, "links", || node.links().iter().all(|it| it.connected)).await;
+    // Node 1 will ask node 2 before it bootstraps the registry.
+    let links = || (1..=3).flat_map(|id| cluster.node(id).links());
+    wait_until(DEADLINE, "all links", || links().all(|it| it.connected)).await;
 
     // There is no registry yet, so no repair gets ahead of the plan.
     let plan = node.plan_recovery([], ["id:1".to_owned()]).await.expect("two are damaged");
