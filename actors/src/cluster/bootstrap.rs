@@ -46,6 +46,8 @@ type Placement = BTreeMap<GroupId, BTreeSet<NodeId>>;
 /// One node's bootstrapper.
 pub struct Bootstrapper {
     store: Arc<dyn BootstrapStore>,
+    /// Whether the node had no groups at its start.
+    pub(crate) was_blank: bool,
     state: Mutex<State>,
     wake: Mutex<Option<Recipient<BootstrapDue>>>,
     failures: LogTally,
@@ -69,6 +71,8 @@ struct State {
     /// Whether all groups of the configuration have been asked for.
     has_begun: bool,
     is_saving: bool,
+    /// The left-out nodes as the disk has them.
+    saved_without: BTreeSet<NodeId>,
     pending: BTreeMap<GroupId, Pending>,
     /// Created at the next step.
     ready: Vec<CreateAndStart>,
@@ -101,7 +105,7 @@ impl Pending {
 
 /// What is being saved.
 enum Save {
-    /// New requests for groups.
+    /// New requests for groups, or to leave nodes out.
     Requests,
     Agreed(Agreement),
     Bootstrapped(Agreement, Placement),
@@ -111,6 +115,7 @@ impl Bootstrapper {
     /// A bootstrapper that starts in the given state. A node with groups on its disk has bootstrapped.
     pub fn new(protocol: Bootstrap, has_groups: bool, store: Arc<dyn BootstrapStore>) -> Self {
         let state = State {
+            saved_without: protocol.agreement().without.clone(),
             protocol,
             has_bootstrapped: has_groups,
             has_begun: false,
@@ -124,7 +129,7 @@ impl Bootstrapper {
             intervals: 0,
         };
         let (wake, failures) = Default::default();
-        Self { store, state: Mutex::new(state), wake, failures }
+        Self { store, was_blank: !has_groups, state: Mutex::new(state), wake, failures }
     }
 
     /// Every group of the configuration has been asked for: the node may bootstrap them from now on.
@@ -276,6 +281,7 @@ impl Bootstrapper {
         if state.has_bootstrapped || state.is_saving || self.store.found(&record).is_err() {
             return Vec::new();
         }
+        state.protocol.agreed(record.agreement);
         state.has_bootstrapped = true;
         state.waits_for.clear();
         let pending = std::mem::take(&mut state.pending).into_values();
@@ -285,6 +291,16 @@ impl Bootstrapper {
             pending.request()
         });
         desired.collect()
+    }
+
+    /// The agreement by which this node has bootstrapped its groups, also in an earlier process; else an empty one.
+    pub(crate) fn agreement(&self) -> Agreement {
+        let state = self.lock();
+        if state.has_bootstrapped {
+            state.protocol.agreement().clone()
+        } else {
+            Agreement::default()
+        }
     }
 
     /// Whether this node has groups, or may create some.
@@ -323,7 +339,8 @@ impl Bootstrapper {
             waits_for.clear();
         }
         note_waits(&mut state, waits_for);
-        let has_news = state.pending.values().any(|pending| pending.reply.is_some());
+        let has_news = state.pending.values().any(|pending| pending.reply.is_some())
+            || state.saved_without != state.protocol.agreement().without;
         if has_news && !state.is_saving {
             self.save(&mut state, ports, Save::Requests);
         }
@@ -346,11 +363,11 @@ impl Bootstrapper {
                 Save::Bootstrapped(..) => bootstrapper.store.found(&record),
                 _ => bootstrapper.store.save(&record),
             };
-            bootstrapper.saved(saved, save, &record.wishes, clock.now());
+            bootstrapper.saved(saved, save, &record, clock.now());
         }));
     }
 
-    fn saved(&self, saved: io::Result<()>, save: Save, desired: &[DesiredGroup], now: Moment) {
+    fn saved(&self, saved: io::Result<()>, save: Save, record: &BootstrapRecord, now: Moment) {
         let mut state = self.lock();
         state.is_saving = false;
         if let Err(error) = saved {
@@ -360,7 +377,8 @@ impl Bootstrapper {
             }
             return;
         }
-        for request in desired {
+        state.saved_without.clone_from(&record.agreement.without);
+        for request in &record.wishes {
             let reply =
                 state.pending.get_mut(&request.group).and_then(|pending| pending.reply.take());
             // An Err means that the creator has stopped waiting.

@@ -23,6 +23,10 @@ pub(crate) struct ClusterHandle {
     pub registry_view: RegistryView,
     /// Whether the replicas that the node had at its start, or replaces, have voted.
     pub has_arrived: AtomicBool,
+    /// Whether the program has asked for a registry.
+    pub is_registry_wanted: AtomicBool,
+    /// Whether that has had several voters since, or all that it should have.
+    pub had_registry_voters: AtomicBool,
     pub is_supervisor_hung: AtomicBool,
     /// Heartbeat intervals since the reconciler last ran. Unlike a time, they stop while the process is paused.
     pub reconciler_silence: AtomicU32,

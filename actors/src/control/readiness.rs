@@ -20,7 +20,7 @@ use polyraft_core::ids::{GroupId, NodeId, Term};
 use polyraft_core::ports::Contact;
 use polyraft_core::status::{GroupStatus, Health, Role};
 
-use crate::control::{lone_start, registry_client};
+use crate::control::{first_nodes, lone_start, registry_client};
 use crate::directory::bypass::Bypass;
 use crate::directory::fitness::kind_of;
 use crate::directory::{Directory, GroupCell};
@@ -68,6 +68,11 @@ fn reasons(parts: &NodeParts, counts: fn(GroupId) -> bool) -> Vec<String> {
         reasons.extend(out_of_reach(parts, |id| has_worse_links && counts(id)));
         reasons.extend(refusal(parts).filter(|_| !reasons.is_empty() || !arrival.is_empty()));
         reasons.extend(arrival);
+        if reasons.is_empty() && first_nodes::await_registry(parts) {
+            reasons.push(
+                "the registry of this new cluster lacks its voters: all nodes must run".to_owned(),
+            );
+        }
         reasons.extend(lone_start::is_waiting(parts).then(|| lone_start::REASON.to_owned()));
     }
     let stores = [

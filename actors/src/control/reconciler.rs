@@ -39,8 +39,8 @@ use crate::control::steps::carry_out;
 pub use crate::control::steps::placement;
 use crate::control::{
     applied_entries, balancing, block_repair, caller_check, detour_reads, earlier_damage,
-    entry_repair, full_replicas, holds, last_copy, leader_calls, readiness, registry_client,
-    repair, scrub, step_aside, survey, version_raise,
+    entry_repair, first_nodes, full_replicas, holds, last_copy, leader_calls, readiness,
+    registry_client, repair, scrub, step_aside, survey, version_raise,
 };
 use crate::directory::router::GroupRouter;
 use crate::messages::group::GetProgress;
@@ -108,6 +108,7 @@ impl Reconciler {
             return;
         }
         readiness::arrive(&self.parts);
+        first_nodes::await_registry(&self.parts);
         if !registry_client::is_in_reach(&self.parts) {
             return find(&self.parts);
         }
@@ -250,7 +251,7 @@ async fn tell_for_peer(
     command: Command,
 ) -> Result<Accepted, RegistryError> {
     registry_client::wait_for_bootstrap(parts).await;
-    let is_first = registry_client::first_node(parts) == parts.node;
+    let is_first = first_nodes::initiator(parts) == parts.node;
     let may_bootstrap = is_first && !registry_client::is_in_reach(parts);
     if serving_here(parts).is_none() && !may_bootstrap {
         return Err(RegistryError::Unavailable(format!("node {} cannot reach it", parts.node)));
@@ -454,11 +455,12 @@ fn forget_undesired(parts: &NodeParts, registry: &Registry) {
 }
 
 /// Nodes that the registry has never heard of, and that this node's file lists: somebody has added them there.
+/// One that was left out of the bootstrap needs an operator, since it may have a registry of its own.
 fn nodes_of_file(parts: &NodeParts, registry: &Registry) -> impl Iterator<Item = Step> {
     let is_new = |peer: &&PeerAddress| {
         !registry.nodes().contains_key(&peer.node) && registry.node_at(&peer.address).is_none()
     };
-    let new = parts.listed.iter().filter(is_new);
+    let new = first_nodes::all(parts).filter(is_new);
     new.map(|PeerAddress { node, address }| {
         Step::Tell(Command::AddNode { node: *node, address: address.clone() })
     })

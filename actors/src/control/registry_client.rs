@@ -12,6 +12,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -35,7 +36,7 @@ use polyraft_core::wire::registry_wire::{RegistryBody, RegistryFrame};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::control::survey;
+use crate::control::{first_nodes, survey};
 use crate::directory::GroupCell;
 use crate::directory::creation::{AskedBy, CreateAndStart};
 use crate::directory::router::GroupRouter;
@@ -149,20 +150,6 @@ fn check_member(parts: &NodeParts) -> Result<(), RegistryError> {
         None if parts.is_removed() => Err(Refusal::RemovedNode(parts.node).into()),
         None => Ok(()),
     }
-}
-
-/// The configured nodes whose data is not known to be lost.
-fn bootstrap_nodes(parts: &NodeParts) -> impl Iterator<Item = NodeId> {
-    let lost = parts.lost_data();
-    let given_up = parts.register.given_up().into_iter().map(|(node, _)| node);
-    let lost: BTreeSet<_> = lost.iter().map(|lost| lost.peer).chain(given_up).collect();
-    let is_there = move |node: &NodeId| !lost.contains(node);
-    parts.listed.iter().map(|peer| peer.node).filter(is_there)
-}
-
-/// The node that is to bootstrap the registry.
-pub(crate) fn first_node(parts: &NodeParts) -> NodeId {
-    bootstrap_nodes(parts).min().unwrap_or(parts.node)
 }
 
 fn unavailable(why: impl Into<String>) -> RegistryError {
@@ -420,7 +407,7 @@ pub async fn tell(parts: &Arc<NodeParts>, command: Command) -> Result<Accepted, 
         begin(parts).await?;
         return propose(parts, vec![command]).await.remove(0);
     }
-    let first = first_node(parts);
+    let first = first_nodes::initiator(parts);
     if !is_known && first == parts.node {
         bootstrap_once(parts).await?;
         return propose(parts, vec![command]).await.remove(0);
@@ -514,16 +501,17 @@ pub(crate) async fn send(parts: &NodeParts, to: NodeId, frame: Bytes) -> bool {
 /// lost its data is refused for good.
 ///
 /// # Errors
-/// See [`RegistryError`]: every configured node has to agree, except those that have lost their data; or it is
+/// See [`RegistryError`]: every configured node has to agree, except those that are left out or have lost their data; or it is
 /// another node's part, and this one has not heard of a registry yet.
 ///
 /// # Cancellation
 /// Dropping the future is safe; another call goes on.
 pub async fn bootstrap_early(parts: &Arc<NodeParts>) -> Result<(), RegistryError> {
+    parts.slots.cluster.is_registry_wanted.store(true, Relaxed);
     if parts.cluster.map().has_registry() {
         return Ok(());
     }
-    match first_node(parts) {
+    match first_nodes::initiator(parts) {
         first if first == parts.node => bootstrap_once(parts).await,
         first => Err(unavailable(format!("node {first} has not bootstrapped it yet"))),
     }
@@ -546,7 +534,7 @@ async fn bootstrap(parts: &Arc<NodeParts>) -> Result<(), RegistryError> {
     if let Some(objection) = objection(parts, &listed(parts), None) {
         return Err(unavailable(format!("it cannot be bootstrapped: {objection}")));
     }
-    for node in bootstrap_nodes(parts).filter(|node| *node != parts.node) {
+    for node in first_nodes::with_data(parts).filter(|node| *node != parts.node) {
         let consent = RegistryBody::Consent(listed(parts));
         match call(parts, node, consent, CONSENT_MAX).await {
             Some(RegistryBody::Consented(None)) => {}
@@ -582,13 +570,14 @@ async fn bootstrap(parts: &Arc<NodeParts>) -> Result<(), RegistryError> {
 
 /// Names the nodes of the configuration to a registry that knows none.
 async fn begin(parts: &NodeParts) -> Result<(), RegistryError> {
-    let nodes = parts.listed.iter().map(|peer| (peer.node, peer.address.clone())).collect();
+    let nodes = first_nodes::all(parts).map(|peer| (peer.node, peer.address.clone())).collect();
     let first = Command::Found { founder: parts.node, nodes };
     // A new cluster starts at the newest version that all nodes support and allow. This one has the only replica.
     let upgraded = survey::upgraded(parts);
     let version = parts.allowed_version();
     // Releases of version 1 do not know the command.
-    let is_new = listed(parts).is_subset(&upgraded) && version > WITH_REGISTRY;
+    let is_new = first_nodes::all(parts).all(|peer| upgraded.contains(&peer.node))
+        && version > WITH_REGISTRY;
     let raise = Command::RaiseVersion { version, nodes: upgraded };
     match propose(parts, [first].into_iter().chain(is_new.then_some(raise)).collect())
         .await
@@ -622,6 +611,9 @@ pub(crate) fn objection(
     }
     if initiator.is_some() && parts.slots.cluster.registry_calls.bootstrap.try_lock().is_err() {
         return Some("it bootstraps one itself".into());
+    }
+    if initiator.is_some_and(|node| first_nodes::left_out(parts).contains(&node)) {
+        return Some("its groups were bootstrapped without this node".into());
     }
     let is_beside = initiator.is_some_and(|initiator| waits_beside(parts, initiator));
     if !has_bootstrapped(parts) && !has_nothing_to_bootstrap(parts) && !is_beside {

@@ -40,7 +40,7 @@ const PEERS_MAX: Duration = Duration::from_secs(10);
 
 /// A group with a replica on each node of the configuration is meant for every node.
 pub fn placement(parts: &NodeParts, nodes: std::collections::BTreeSet<NodeId>) -> Placement {
-    let is_everywhere = parts.listed.iter().all(|peer| nodes.contains(&peer.node));
+    let is_everywhere = super::first_nodes::all(parts).all(|peer| nodes.contains(&peer.node));
     if is_everywhere { Placement::Everywhere } else { Placement::Nodes(nodes) }
 }
 

@@ -387,8 +387,8 @@ impl Node {
         bootstrapper.map(|bootstrapper| bootstrapper.waits_for()).unwrap_or_default()
     }
 
-    /// Bootstraps the groups that wait without `nodes`, which will never answer. They get no replicas of these
-    /// groups. Needed at one node only: it tells the others.
+    /// Bootstraps the groups that wait without `nodes`, which will never answer. The registry is bootstrapped
+    /// without them too, so they join later only by [`Node::add_node`]. Needed at one node only: it stores the request, and tells the others.
     ///
     /// **What only those nodes have is lost from view.** This is for nodes whose data is gone.
     ///

@@ -9,6 +9,7 @@ mod damaged_entries;
 mod damaged_majority;
 mod divergent_tails;
 mod far_reads;
+mod first_nodes;
 mod fuzz_corpus;
 mod half_working;
 mod half_working_links;

@@ -67,10 +67,10 @@ impl Node {
 
     /// Bootstraps the cluster's registry before the first change. From then on a node that has lost its data, and
     /// starts with an empty directory, gets new replicas of its groups by itself. Call it on every node, again until it
-    /// succeeds.
+    /// succeeds. From the first call on, the nodes of a new cluster are [unready](Self::unready) until the registry has its voters.
     ///
     /// # Errors
-    /// See [`RegistryError`]. Every configured node has to answer, except those that came back with an empty
+    /// See [`RegistryError`]. Every configured node has to answer, except those that were left out or came back with an empty
     /// directory. One node bootstraps the registry; on the others this fails until they have heard of it.
     ///
     /// # Cancellation

@@ -172,7 +172,9 @@ async fn the_node_with_the_data_is_gone() {
     }
     cluster.put(3).await;
     cluster.has_what_was_written(2).await;
+    cluster.succeeds(3, "cluster check --wait 1m", "");
     cluster.start(1, ALL);
+    cluster.succeeds(3, &format!("cluster add 1 {}", cluster.layout.nodes[0].quic), "may join");
     // It has its data, and is no member of the new group.
     cluster.has_what_was_written(1).await;
     // Both groups have data. The registry takes one of them, and a node with the other one reports it.

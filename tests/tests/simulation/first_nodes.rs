@@ -1,0 +1,76 @@
+//! Goal: a new cluster that is ready survives the loss of any disk, and a node that was left out stays out until it is added.
+//! Method: scripted runs in virtual time.
+
+use std::time::Duration;
+
+use polyraft::{GroupId, Node, NodeId, REGISTRY_GROUP};
+use polyraft_tests::harness::ledger::command;
+use polyraft_tests::harness::memory_node::{
+    MemoryCluster, MemoryOptions, NodeRemains, Threads, address, settings, simulate, wait_until,
+};
+use tokio::time::sleep;
+
+const DEADLINE: Duration = Duration::from_secs(90);
+const GROUP: GroupId = GroupId::new(1);
+
+/// These nodes start with files that list nodes 1 to 3, and ask for one group.
+async fn start(nodes: &[u64]) -> MemoryCluster {
+    let mut options = MemoryOptions::new(Threads::One, 1);
+    options.settings = settings(Duration::from_millis(100), 2, 10);
+    options.weather.delay = Duration::from_millis(20);
+    options.bootstraps_by_consent = true;
+    let mut cluster = MemoryCluster::start(0, options);
+    cluster.list(3);
+    nodes.iter().for_each(|id| cluster.restart(*id, NodeRemains::default()));
+    cluster.create_group(GROUP).await;
+    cluster
+}
+
+/// Asks for a registry as the binary does.
+async fn bootstrap_registry(node: Node) {
+    while node.found_registry().await.is_err() {
+        sleep(Duration::from_millis(500)).await;
+    }
+}
+
+#[test]
+fn the_first_node_may_be_lost_as_soon_as_any_node_is_ready() {
+    simulate(async {
+        let mut cluster = start(&[1, 2, 3]).await;
+        for node in &cluster.nodes {
+            actix::spawn(bootstrap_registry(node.api.clone()));
+        }
+        let is_ready = || cluster.nodes.iter().any(|node| node.api.unready().is_empty());
+        wait_until("a ready node", DEADLINE, is_ready).await;
+        cluster.crash_node(1).await;
+        sleep(Duration::from_secs(10)).await;
+        cluster.node(2).api.ensure_group("later").await.expect("the registry has a quorum");
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_left_out_node_is_remembered_and_joins_when_it_is_added() {
+    simulate(async {
+        let (mut cluster, lowest) = (start(&[2]).await, NodeId::new(1));
+        cluster.node(2).api.found_without([lowest]).expect("it has not answered");
+        sleep(Duration::from_secs(1)).await;
+        let remains = cluster.crash_node(2).await;
+        cluster.restart(2, remains);
+        cluster.restart(3, NodeRemains::default());
+        cluster.node(3).create_group(GROUP, &[1, 2, 3].map(NodeId::new)).await.unwrap();
+        let second = cluster.node(2).started().await.clone();
+        second.ready(DEADLINE).await.expect("the registry needs no left-out node");
+        assert!(!second.metadata().nodes().contains_key(&lowest));
+
+        cluster.restart(1, NodeRemains::default());
+        second.add_node(lowest, address(lowest)).await.unwrap();
+        cluster.node(1).started().await.ready(DEADLINE).await.expect("it was added");
+        let votes = |group| {
+            cluster.node(1).status(group).is_some_and(|it| it.configuration.voters.len() == 3)
+        };
+        wait_until("its replicas", DEADLINE, || votes(GROUP) && votes(REGISTRY_GROUP)).await;
+        cluster.node(1).propose(GROUP, command(1), DEADLINE).await.unwrap();
+        cluster.stop().await;
+    });
+}
