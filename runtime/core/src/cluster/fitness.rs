@@ -73,7 +73,7 @@ pub struct NodeCondition {
     pub commit_time: Duration,
     /// Whether it exchanges heartbeats with at most half of the nodes, itself included.
     pub is_cut_off: bool,
-    /// The peers with which it exchanges none, and those that are cut off.
+    /// The peers with which it exchanges none, and those that are cut off while it is not.
     pub missing: BTreeSet<NodeId>,
     /// The peers whose heartbeats still come, each with a lane that is late or loses most frames.
     pub slow: BTreeSet<(NodeId, Lane)>,
@@ -380,10 +380,13 @@ impl Conditions {
             peer.is_heard = peer.echo.is_some_and(|echo| now.since(echo.sent) < limit);
         }
         let heard = self.peers.values().filter(|peer| peer.is_heard).count();
-        let is_missing =
-            |peer: &Peer| !peer.is_heard || peer.said.as_ref().is_some_and(|said| said.is_cut_off);
+        let is_cut_off = 2 * (heard + 1) <= peers.len() + 1;
+        // Nodes that are cut off together may still be a group's quorum.
+        let is_missing = |peer: &Peer| {
+            !peer.is_heard || !is_cut_off && peer.said.as_ref().is_some_and(|said| said.is_cut_off)
+        };
         self.own.disk = disk;
-        self.own.is_cut_off = 2 * (heard + 1) <= peers.len() + 1;
+        self.own.is_cut_off = is_cut_off;
         self.own.missing =
             self.peers.iter().filter(|(_, peer)| is_missing(peer)).map(|(node, _)| *node).collect();
         let is_reached = |node: &&NodeId| {

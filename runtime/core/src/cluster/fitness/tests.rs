@@ -495,3 +495,13 @@ fn some_node_always_has_the_best_links() {
         assert_eq!([1, 2, 3, 4].map(|node| nodes.at(node).has_worse_links()), worse);
     }
 }
+
+#[test]
+fn the_survivors_of_half_the_nodes_do_not_blame_their_link() {
+    let mut nodes = Nodes::new(4);
+    nodes.lost.extend((1..=4).flat_map(|other| [(3, other), (4, other)]));
+    nodes.pass(5_000);
+    assert_eq!(nodes.at(1).impairments(), [Impairment::CutOff]);
+    assert_eq!(nodes.at(1).faulty_links().next(), None);
+    assert!(nodes.at(1).avoided_peers().is_empty());
+}
