@@ -30,7 +30,7 @@ const QUOTED_CHARS_MAX: usize = 100;
 pub struct TopicSettings {
     /// How long records are kept. `None`: for ever.
     pub retention_ms: Option<u64>,
-    /// No record expires by its age before this time.
+    /// Retention deletes no record before this time.
     pub held_until_ms: u64,
     /// How much a partition keeps. `None`: everything.
     pub retention_bytes: Option<u64>,
@@ -56,7 +56,7 @@ impl TopicSettings {
         Self::from_stored(&topic.config().settings)
     }
 
-    fn from_stored(stored: &BTreeMap<String, String>) -> Self {
+    pub(crate) fn from_stored(stored: &BTreeMap<String, String>) -> Self {
         let text = |setting: &Setting| {
             let value = stored.get(setting.name).map(|value| value.trim());
             value.filter(|value| setting.rule.allows(value)).unwrap_or(setting.default)
@@ -297,14 +297,14 @@ const TIMESTAMP_AFTER: Setting = row(
     Long(0),
     "How far a producer's timestamp may be ahead of the leader's clock.",
 );
-/// Kafka waits for all replicas in sync because any of them may become the leader. Raft elects only a replica that has every
-/// committed entry, so a majority gives readers the same promise, and one slow replica delays no producer.
 const RETENTION_HOLD: Setting = row(
     RETENTION_HOLD_SETTING,
     "0",
     Long(0),
-    "No record expires by its age before this time, in milliseconds since 1970. A restore sets it.",
+    "Retention deletes no record before this time, in milliseconds since 1970. A restore sets it.",
 );
+/// Kafka waits for all replicas in sync because any of them may become the leader. Raft elects only a replica that has every
+/// committed entry, so a majority gives readers the same promise, and one slow replica delays no producer.
 const ACK: Setting = row(
     "polyraft.ack",
     "quorum",

@@ -225,9 +225,11 @@ fn look_up(
     answer: &mut PartitionData,
 ) -> Option<Unread> {
     let (offset, known) = (asked.fetch_offset, replica.tail.locate(asked.fetch_offset, waiter));
-    set_bounds(answer, known);
+    let is_end = known.is_end(offset, skips_lost);
+    // A client knows that it has read everything only if the end is its own position, which may be a lost offset.
+    set_bounds(answer, Answer { end: if is_end { offset } else { known.end }, ..known });
     let bytes_max = (asked.partition_max_bytes.max(0) as usize).min(PARTITION_BYTES_MAX);
-    let has_more = !known.is_end(offset, skips_lost) && answer.preferred_read_replica == -1;
+    let has_more = !is_end && answer.preferred_read_replica == -1;
     has_more.then_some(Unread {
         at,
         partition: replica.partition,

@@ -133,8 +133,10 @@ impl Roll {
 impl Trim {
     /// What a topic's retention removes at this time.
     pub fn of(settings: &TopicSettings, now_ms: u64) -> Self {
-        let retention_ms = settings.retention_ms.filter(|_| now_ms >= settings.held_until_ms);
-        let before_ms = retention_ms.map_or(0, |kept| now_ms.saturating_sub(kept));
+        if now_ms < settings.held_until_ms {
+            return Self::default();
+        }
+        let before_ms = settings.retention_ms.map_or(0, |kept| now_ms.saturating_sub(kept));
         Self { offset: 0, before_ms, bytes_kept: settings.retention_bytes }
     }
 

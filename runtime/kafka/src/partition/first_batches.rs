@@ -1,7 +1,7 @@
 //! First batches: whether a producer that a partition does not know may begin at a sequence other than 0.
 //!
 //! Its earlier batch may have failed, and must not be overtaken. Or it has none to send: that batch was refused for good, the topic was
-//! created again, or the producer's row has expired. Clients retry in order, which tells the two apart. So the leader refuses such a
+//! created again or restored, or the producer's row has expired. Clients retry in order, which tells the two apart. So the leader refuses such a
 //! batch once, and lets it through if it comes again before any earlier one. That holds within one leadership: between two, the
 //! earlier batch may have gone to another node. Nor does it hold between two connections that overlap: a copy may come late on the
 //! one that the client has given up.

@@ -14,7 +14,7 @@ use prost::Message;
 
 use super::commands::{Append, AppendMode, Command, Outcome, Roll, Trim};
 use super::index::{Answer, Index};
-use super::producers::{self, Verdict};
+use super::producers::{self, Arrival, Verdict};
 use super::rows::{
     self, EPOCHS, EpochRow, HEAD, Head, INDEX, INDEX_INTERVAL_BYTES, IndexRow, SEGMENTS, Segment,
 };
@@ -81,9 +81,11 @@ impl PartitionMachine {
     ) -> Result<Outcome, ApplyError> {
         let accepted =
             |start, base_offset, timestamp| Outcome { error: 0, start, base_offset, timestamp };
-        let base = self.head.end.max(if mode.skips_lost { self.lost_until } else { 0 });
+        let lost_until = if mode.skips_lost { self.lost_until } else { 0 };
+        let base = self.head.end.max(lost_until);
+        let arrival = Arrival { may_be_first: mode.may_be_first, lost_until, now_ms: at.time_ms };
         let mut next = Head { end: base, ..self.head };
-        match producers::admit(state, &mut next, (&header, mode.may_be_first), at.time_ms)? {
+        match producers::admit(state, &mut next, &header, arrival)? {
             Verdict::Append => self.head = next,
             Verdict::Duplicate(it) => {
                 return Ok(accepted(self.head.start, it.base_offset, it.timestamp));

@@ -42,6 +42,15 @@ pub struct Batch {
     pub timestamp: i64,
 }
 
+/// The circumstances of one batch.
+pub struct Arrival {
+    /// Whether it may begin its producer's sequence anywhere.
+    pub may_be_first: bool,
+    /// A restore or a recovery may have lost batches below this offset.
+    pub lost_until: i64,
+    pub now_ms: u64,
+}
+
 pub enum Verdict {
     Append,
     Duplicate(Batch),
@@ -52,17 +61,19 @@ pub enum Verdict {
 pub fn admit(
     state: &mut dyn State,
     head: &mut Head,
-    (header, may_be_first): (&BatchHeader, bool),
-    now_ms: u64,
+    header: &BatchHeader,
+    Arrival { may_be_first, lost_until, now_ms }: Arrival,
 ) -> Result<Verdict, ApplyError> {
     if header.producer_id < 0 {
         return Ok(Verdict::Append);
     }
     let known = PRODUCERS.get::<Producer>(state, header.producer_id)?;
     let verdict = match &known {
-        Some(producer) => producer.judge(header),
-        None if header.base_sequence == 0 || may_be_first => Verdict::Append,
-        None => Verdict::Refuse(ErrorCode::UNKNOWN_PRODUCER_ID),
+        Some(producer) if !producer.may_have_lost_predecessor(header, lost_until) => {
+            producer.judge(header)
+        }
+        _ if header.base_sequence == 0 || may_be_first => Verdict::Append,
+        _ => Verdict::Refuse(ErrorCode::UNKNOWN_PRODUCER_ID),
     };
     if matches!(verdict, Verdict::Append) {
         if known.is_none() {
@@ -86,7 +97,25 @@ fn expire(state: &mut dyn State, head: &mut Head, now_ms: u64) -> Result<(), App
     Ok(())
 }
 
+impl Batch {
+    /// Sequences wrap to 0.
+    fn next_sequence(&self) -> i32 {
+        self.sequence.wrapping_add(self.last_delta).wrapping_add(1) & i32::MAX
+    }
+}
+
 impl Producer {
+    /// Whether this row is older than a restore, and the batch is ahead of it. The producer then counts as new: it cannot send
+    /// acknowledged batches again, and a sequence error would stop librdkafka for good.
+    fn may_have_lost_predecessor(&self, header: &BatchHeader, lost_until: i64) -> bool {
+        let Some(last) = self.batches.last().filter(|it| it.base_offset < lost_until) else {
+            return false;
+        };
+        let epoch = i32::from(header.producer_epoch);
+        let skipped = header.base_sequence.wrapping_sub(last.next_sequence()) & i32::MAX;
+        epoch > self.epoch || epoch == self.epoch && (1..i32::MAX / 2).contains(&skipped)
+    }
+
     fn judge(&self, header: &BatchHeader) -> Verdict {
         let epoch = i32::from(header.producer_epoch);
         if epoch < self.epoch {
@@ -98,9 +127,7 @@ impl Producer {
             let is_ignored = Mutation::DuplicatesAppended.is_on();
             return if is_ignored { Verdict::Append } else { Verdict::Duplicate(*batch) };
         }
-        // Sequences wrap to 0.
-        let after = |it: &Batch| it.sequence.wrapping_add(it.last_delta).wrapping_add(1) & i32::MAX;
-        match header.base_sequence == batches.last().map_or(0, after) {
+        match header.base_sequence == batches.last().map_or(0, Batch::next_sequence) {
             true => Verdict::Append,
             false => Verdict::Refuse(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER),
         }

@@ -36,6 +36,13 @@ impl Log {
         self.machine.open(&self.state).unwrap();
     }
 
+    fn restore(&mut self, lost_until: u64) {
+        let (group, index, term) =
+            (GroupId::new(1), LogIndex::new(lost_until + 1), Term::new(self.term));
+        let at = ApplyContext { group, index, term, sub_index: 0, time_ms: self.time_ms };
+        self.machine.after_restore(&mut self.state, &at).unwrap();
+    }
+
     fn apply(&mut self, command: &[u8]) -> Result<Outcome, ErrorCode> {
         let (group, index, term) = (GroupId::new(1), LogIndex::new(1), Term::new(self.term));
         let at = ApplyContext { group, index, term, sub_index: 0, time_ms: self.time_ms };
@@ -235,10 +242,8 @@ fn offsets_jump_over_those_that_a_restore_may_have_lost() {
             .map(|it| it.base_offset)
     };
     assert_eq!(produce(&mut log, 0), Ok(0));
-    let (group, index, term) = (GroupId::new(1), LogIndex::new(5_001), Term::new(1));
-    let at = ApplyContext { group, index, term, sub_index: 0, time_ms: log.time_ms };
-    log.machine.after_restore(&mut log.state, &at).unwrap();
-    assert_eq!(produce(&mut log, 50), OUT_OF_ORDER);
+    log.restore(5_000);
+    assert_eq!(produce(&mut log, 50), Err(ErrorCode::UNKNOWN_PRODUCER_ID));
     assert_eq!(
         log.ask(Query::default()).end,
         10,
@@ -254,4 +259,31 @@ fn offsets_jump_over_those_that_a_restore_may_have_lost() {
         assert_eq!((found.start, found.place.unwrap().segment.base), (trim, 5_000));
         assert_eq!(found.records, Some(if trim == 0 { 26 } else { 20 }));
     }
+}
+
+#[test]
+fn a_producer_may_skip_the_batches_that_a_restore_has_lost_but_no_others() {
+    let mut log = Log::new();
+    let produce = |log: &mut Log, sequence| {
+        let mode = AppendMode { may_be_first: true, skips_lost: true, ..RELEASED };
+        let batch = batch(Some((7, 0, sequence)), &[(1, &b"x"[..])]);
+        log.apply(&NEVER.append(&batch, mode)).map(|it| it.base_offset)
+    };
+    assert_eq!([3, 9].map(|sequence| produce(&mut log, sequence)), [Ok(0), OUT_OF_ORDER]);
+    log.restore(5_000);
+    assert_eq!(
+        [2, 3, 9, 9, 11].map(|sequence| produce(&mut log, sequence)),
+        [OUT_OF_ORDER, Ok(0), Ok(5_000), Ok(5_000), OUT_OF_ORDER]
+    );
+}
+
+#[test]
+fn a_hold_stops_retention_by_age_and_by_size() {
+    let stored =
+        [("retention.ms", "1"), ("retention.bytes", "1"), (crate::RETENTION_HOLD_SETTING, "100")];
+    let settings = crate::topic_settings::TopicSettings::from_stored(
+        &stored.map(|(key, value)| (key.into(), value.into())).into(),
+    );
+    assert_eq!(Trim::of(&settings, 99), Trim::default());
+    assert_eq!(Trim::of(&settings, 100), Trim { offset: 0, before_ms: 99, bytes_kept: Some(1) });
 }

@@ -109,6 +109,11 @@ async fn a_topics_settings_change_together_or_not_at_all() {
     }
     assert_eq!(own(broker).await, [&format!("{THROTTLED}=1:1,2:1"), "retention.ms=5"]);
 
+    let hold = crate::RETENTION_HOLD_SETTING;
+    assert_eq!(
+        alter(broker, &caller(), changing(TOPIC, "t", &[(SET, hold, Some("9"))])).await,
+        NONE
+    );
     let configs = vec![whole::AlterableConfig {
         name: "min.insync.replicas".into(),
         value: Some("1".into()),
@@ -125,7 +130,7 @@ async fn a_topics_settings_change_together_or_not_at_all() {
         whole::AlterConfigsRequest { resources, validate_only: false },
     )
     .await;
-    assert_eq!(own(broker).await, ["min.insync.replicas=1"]);
+    assert_eq!(own(broker).await, ["min.insync.replicas=1", &format!("{hold}=9")]);
 }
 
 #[tokio::test]
