@@ -35,7 +35,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) use recovery::follow_given_up;
-pub use restore::{awaited, undeleted};
+pub use restore::undeleted;
 pub use salvage::verify_state;
 
 use crate::control::{block_repair, entry_repair, registry_client, scrub};

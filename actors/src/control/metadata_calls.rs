@@ -35,7 +35,7 @@ pub fn cluster<'a>(parts: &NodeParts, registry: &'a Registry) -> Cluster<'a> {
     balancer::cluster(registry, &usages(parts))
 }
 
-/// What heartbeats say of the nodes that run.
+/// The usage of each running node, by its heartbeats.
 pub fn usages(parts: &NodeParts) -> std::collections::BTreeMap<NodeId, Usage> {
     let of_peer = |peer| (peer, Some((parts.directory.beats.disk_percent(peer).into(), 100)));
     let peers = parts.directory.leaders.live().into_iter().map(of_peer);

@@ -54,7 +54,7 @@ struct BuildDigests;
 
 /// Rows that one transaction changes at most. Each may copy a page.
 const ROWS_MAX: usize = 1 << 16;
-/// What outgoing snapshots and backups remember of the flushes meanwhile, at most.
+/// The most memory for the changes that outgoing snapshots and backups track.
 const SNAPSHOT_BYTES_MAX: usize = 1 << 30;
 /// Between two pieces that are deleted.
 const CLEAN_UP_PAUSE: Duration = Duration::from_millis(10);

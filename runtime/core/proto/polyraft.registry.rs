@@ -789,6 +789,18 @@ pub struct Layout {
     /// of a group on named nodes that has fewer; from cluster version 13 on
     #[prost(uint32, tag = "9")]
     pub voters_asked: u32,
+    /// from cluster version 13 on
+    #[prost(message, optional, tag = "10")]
+    pub open_restore: ::core::option::Option<OpenRestore>,
+}
+/// A restore whose caller has not reported its end.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenRestore {
+    /// nodes
+    #[prost(uint64, repeated, tag = "1")]
+    pub earlier_voters: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint32, tag = "2")]
+    pub earlier_quorum: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Topic {
@@ -871,6 +883,8 @@ pub struct ChangeLayout {
     pub assignment: ::core::option::Option<Assignment>,
     #[prost(message, optional, tag = "9")]
     pub removal: ::core::option::Option<Removal>,
+    #[prost(uint64, repeated, tag = "10")]
+    pub groups: ::prost::alloc::vec::Vec<u64>,
 }
 /// Nested message and enum types in `ChangeLayout`.
 pub mod change_layout {
@@ -905,6 +919,8 @@ pub mod change_layout {
         Cancel = 9,
         /// node, removal; from cluster version 13 on
         RemoveNode = 10,
+        /// groups; from cluster version 13 on
+        EndRestore = 11,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -924,6 +940,7 @@ pub mod change_layout {
                 Self::Pause => "KIND_PAUSE",
                 Self::Cancel => "KIND_CANCEL",
                 Self::RemoveNode => "KIND_REMOVE_NODE",
+                Self::EndRestore => "KIND_END_RESTORE",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -940,6 +957,7 @@ pub mod change_layout {
                 "KIND_PAUSE" => Some(Self::Pause),
                 "KIND_CANCEL" => Some(Self::Cancel),
                 "KIND_REMOVE_NODE" => Some(Self::RemoveNode),
+                "KIND_END_RESTORE" => Some(Self::EndRestore),
                 _ => None,
             }
         }

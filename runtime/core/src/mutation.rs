@@ -97,6 +97,8 @@ pub enum Mutation {
     PinnedRowsOverwritten,
     /// A restore fills each group as soon as it has emptied it, while others still serve their old state.
     RestoredOneByOne,
+    /// The repetition of an interrupted replacement empties the groups that were filled already.
+    RestoreBegunAnew,
     /// Old backups are deleted although a recovery has lost data since.
     PrunedAfterLoss,
     /// A group on every node has a voter on each, although one zone has most of them.

@@ -166,6 +166,8 @@ pub struct Restored {
     pub copying: Vec<String>,
     /// What an operator must see to, such as a topic that asks for more nodes than there are.
     pub warnings: Vec<String>,
+    /// Whether the restored topics have got [`RestoreOptions::settings`].
+    pub has_settings: bool,
 }
 
 /// Why a backup was not taken, verified or restored.
@@ -270,7 +272,8 @@ impl Node {
     /// See [`BackupError`]. Files and names are checked before anything is changed.
     ///
     /// # Cancellation
-    /// Dropping the future is safe. Groups that were begun serve nothing until the call is repeated.
+    /// Dropping the future is safe. Groups that were begun serve nothing until the call is repeated. That keeps the new
+    /// writes of the groups that were filled; with [`RestoreOptions::replace`], only from cluster version 13 on.
     ///
     /// # Examples
     /// See [`crate::backup`].

@@ -124,8 +124,12 @@ async fn a_group_is_replaced_only_if_asked_and_its_readers_learn_of_the_gap() {
 
     cluster.node(3).stop().await;
     wait_until(DEADLINE, "a lost link", || node.links().iter().any(|it| !it.connected)).await;
-    let alone = refusal(node, dir.path(), restoring(|it| it.rename = Some("new".into()))).await;
-    assert!(alone.contains("node 3 does not run"), "{alone}");
+    let again = node.restore(&dir, restoring(|it| it.replace = true)).await.unwrap();
+    assert!(
+        again.copying.is_empty() && again.warnings[0].contains("node 3 does not run"),
+        "{again:?}"
+    );
+    assert_eq!(read(cluster.node(2), "jobs").await, "a");
     cluster.stop().await;
 }
 
@@ -308,5 +312,86 @@ async fn a_topic_returns_under_another_name_and_in_place_of_a_new_one() {
         );
         assert!(restore.resumed_after < next, "{restore:?}");
     }
+    cluster.stop().await;
+}
+
+/// Drops a restore when it reaches this stage.
+async fn interrupt(node: &Node, dir: &Path, mut options: RestoreOptions, stage: &'static str) {
+    let is_there = Arc::new(Notify::new());
+    let told = is_there.clone();
+    let note_stage = move |it: Progress| {
+        if it.stage == stage {
+            told.notify_one();
+        }
+    };
+    options.progress = note_stage.into();
+    tokio::select! {
+        biased;
+        () = is_there.notified() => {}
+        ended = node.restore(dir, options) => panic!("it never reached {stage}: {ended:?}"),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repeated_replacement_keeps_new_writes_and_only_the_next_deletes_them() {
+    let (cluster, dir) = (start(3).await, tempfile::tempdir().unwrap());
+    let (node, replacing) = (cluster.node(1), restoring(|it| it.replace = true));
+    write(node, "jobs", "a").await;
+    node.backup(&dir, BackupOptions::default()).await.unwrap();
+    write(node, "jobs", "b").await;
+    interrupt(node, dir.path(), replacing.clone(), "replicating").await;
+    write(node, "jobs", "c").await;
+    let resumed = cluster.node(2).restore(&dir, replacing.clone()).await.unwrap();
+    assert!(
+        resumed.skipped == ["jobs"] && resumed.warnings[0].contains("interrupted"),
+        "{resumed:?}"
+    );
+    assert_eq!(read(node, "jobs").await, "ac");
+    node.restore(&dir, replacing).await.unwrap();
+    assert_eq!(read(node, "jobs").await, "a");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_goes_on_after_a_node_has_died_in_it() {
+    let (cluster, dir) = (start(3).await, tempfile::tempdir().unwrap());
+    let (node, replacing) = (cluster.node(1), restoring(|it| it.replace = true));
+    // Each node is to receive one of them.
+    let names = ["a", "b", "c"];
+    for name in names {
+        write(node, name, name).await;
+    }
+    node.backup(&dir, BackupOptions::default()).await.unwrap();
+    interrupt(node, dir.path(), replacing.clone(), "deleting earlier replicas").await;
+    cluster.node(3).stop().await;
+    wait_until(DEADLINE, "a lost link", || node.links().iter().any(|it| !it.connected)).await;
+    let removal = polyraft::Change::RemoveNode { node: cluster.node(3).id(), is_dead: true };
+    node.force_change(removal).await.unwrap();
+    node.restore(&dir, replacing).await.unwrap();
+    for name in names {
+        assert_eq!(read(cluster.node(2), name).await, name);
+    }
+    wait_until(DEADLINE, "the end of the removal", || node.open_changes() == 0).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_topic_returns_right_after_its_deletion_and_newer_partitions_are_not_emptied() {
+    let (cluster, dir) = (start(3).await, tempfile::tempdir().unwrap());
+    let (node, spec) = (cluster.node(1), TopicSpec::new("events", "log").partitions(2).voters(3));
+    let topic = node.create_topic(spec.clone()).await.unwrap();
+    node.backup(&dir, BackupOptions::default()).await.unwrap();
+    node.delete_topic(topic.id(), topic.epoch()).await.unwrap();
+    assert_eq!(node.restore(&dir, RestoreOptions::default()).await.unwrap().restored.len(), 2);
+
+    let epoch = node.read_metadata().await.unwrap().topic("events").unwrap().epoch();
+    node.delete_topic(topic.id(), epoch).await.unwrap();
+    let newer = node.create_topic(spec).await.unwrap();
+    let partition = node.partition(&newer, 1).unwrap().with_deadline(DEADLINE);
+    partition.propose("new").await.unwrap();
+    let one = restoring(|it| (it.groups, it.replace) = (vec!["events/1".into()], true));
+    let refused = refusal(node, dir.path(), one).await;
+    assert!(refused.contains("another topic has this name"), "{refused}");
+    assert_eq!(partition.read("").await.unwrap(), "new");
     cluster.stop().await;
 }

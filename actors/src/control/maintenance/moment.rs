@@ -31,7 +31,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(3);
 const ELECTION_MAX: Duration = Duration::from_secs(5);
 const ELECTION_POLL: Duration = Duration::from_millis(200);
 
-/// What [`find`] has found.
+/// The result of [`find`].
 #[derive(Debug, Default)]
 pub struct Found {
     /// The index and the term of each group that has stood still.

@@ -19,8 +19,8 @@ use polyraft_core::ports::files::{FileEnd, FileEnds};
 use tokio::sync::oneshot;
 
 use super::{Outcome, Refused, Unavailable, backup, restarted, running, until, with_executor};
-use crate::directory::GroupAddrs;
 use crate::directory::own_export::OwnExport;
+use crate::directory::{GroupAddrs, GroupCell};
 use crate::messages::snapshot::{BeginPass, EndPasses, RenewSnapshots};
 use crate::node::node_parts::NodeParts;
 use crate::node::transfers::{Pinned, Source, Tracked};
@@ -30,7 +30,7 @@ pub(super) async fn open(parts: &Arc<NodeParts>, call: OpenPass) -> Outcome<Open
     let (cell, addrs) = running(parts, call.group)?;
     let group = GroupId::new(call.group);
     if call.is_first {
-        track(parts, &call).await?;
+        track(parts, &cell, &addrs, &call).await?;
     }
     // A call that fails or is dropped does not put it back, so its caller must begin anew.
     let all = &parts.slots.transfers.tracked;
@@ -68,12 +68,16 @@ pub(super) async fn open(parts: &Arc<NodeParts>, call: OpenPass) -> Outcome<Open
 }
 
 /// Has the flusher remember what changes from now on.
-async fn track(parts: &Arc<NodeParts>, call: &OpenPass) -> Outcome<()> {
-    let (cell, addrs) = running(parts, call.group)?;
+async fn track(
+    parts: &Arc<NodeParts>,
+    cell: &Arc<GroupCell>,
+    addrs: &Arc<GroupAddrs>,
+    call: &OpenPass,
+) -> Outcome<()> {
     let group = GroupId::new(call.group);
-    backup::check_undamaged(&cell)?;
+    backup::check_undamaged(cell)?;
     // This waits until the machine is open. Only then is its kind of storage known.
-    let version = with_executor(&addrs, |executor| executor.version()).await?;
+    let version = with_executor(addrs, |executor| executor.version()).await?;
     if !cell.supports_snapshots() {
         return Err(Refused("its machine's own storage has no snapshots".into()));
     }
@@ -83,13 +87,13 @@ async fn track(parts: &Arc<NodeParts>, call: &OpenPass) -> Outcome<()> {
         let files = call.files.iter();
         let files = files.filter_map(|it| Some((it.file, FileEnd::checked(it.stored, it.crc)?)));
         let begun = begin_pass(parts, (group, session), Some(files.collect())).await;
-        begun.map_err(|_| restarted())?.map_err(|it| backup::unreadable(parts, &cell, &it))?;
+        begun.map_err(|_| restarted())?.map_err(|it| backup::unreadable(parts, cell, &it))?;
     }
     // A file that is shorter than the caller's would be sent whole.
     let known = call.unless.filter(|_| !call.files.is_empty()).map_or(0, |it| it.index);
     let tracked = Tracked {
         session,
-        addrs: Arc::downgrade(&addrs),
+        addrs: Arc::downgrade(addrs),
         is_own,
         was_read: false,
         saved: None,

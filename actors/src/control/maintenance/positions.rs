@@ -112,7 +112,7 @@ pub(super) async fn here(parts: &Arc<NodeParts>, survey: Survey) -> Outcome<Surv
     Ok(Surveyed { data: parts.data, connected, directories, positions })
 }
 
-/// What a replica's status says. Its last entry need not be durable.
+/// A replica's position by its status. Its last entry need not be durable.
 pub(super) fn published(status: &GroupStatus) -> Position {
     let among = |ids: &[ReplicaId]| {
         let members = status.configuration.members.iter().filter(|it| ids.contains(&it.replica));

@@ -96,21 +96,16 @@ fn check(
     }
 }
 
-/// A node whose replica of a group's earlier state must be deleted first. Nodes that are down are not waited for while they have
-/// only a minority: they can commit nothing, and delete theirs when they return.
+/// A node whose replica of a group's earlier state must be deleted first. From cluster version 13 on, nodes that are down
+/// are not waited for while they have only a minority: they can commit nothing, and delete theirs when they return.
 pub fn undeleted(parts: &NodeParts, registry: &Registry, group: GroupId) -> Option<NodeId> {
     let replicas = registry.groups().get(&group)?.replicas.values();
     let old = replicas.filter(|it| it.state == ReplicaState::Retired).map(|it| it.node);
     let (up, down): (BTreeSet<_>, _) = old.partition(|node| is_connected(parts, *node));
-    up.first().copied().or_else(|| awaited(registry, group, &down))
-}
-
-/// One of a group's nodes that are `down`, if together they may have a quorum. Those whose data is given up do not count.
-pub fn awaited(registry: &Registry, group: GroupId, down: &BTreeSet<NodeId>) -> Option<NodeId> {
-    let with_data = || registry.nodes().iter().filter(|(_, it)| it.data != 0).map(|(id, _)| *id);
-    let down = Vec::from_iter(with_data().filter(|node| down.contains(node)));
-    let voters = registry.voters_asked(group).min(with_data().count());
-    down.first().copied().filter(|_| 2 * down.len() >= voters)
+    up.first().copied().or_else(|| match registry.open_restore(group) {
+        Some((_, open)) => open.awaited(&down),
+        None => down.first().copied(),
+    })
 }
 
 impl Sink {

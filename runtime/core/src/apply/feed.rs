@@ -98,7 +98,7 @@ pub(super) struct Feed {
     /// The same of earlier restores, the oldest first.
     #[prost(message, repeated, tag = "6")]
     earlier: Vec<Gap>,
-    /// What `missed` was before a restore raised it for release 0.1.2, which does not know `earlier`.
+    /// The value of `missed` before a restore raised it for release 0.1.2, which does not know `earlier`.
     #[prost(uint64, tag = "7")]
     missed_before: u64,
 }

@@ -330,7 +330,7 @@ impl Survey {
             |m: &&Member| held.get(&m.node).is_some_and(|it| it.replica == m.replica && !it.serves);
         GroupHealth {
             voters_asked: self.registry.as_ref().map_or(0, |all| all.voters_asked(group)),
-            awaits_restore: held.is_empty() && self.has_seed_answered(group),
+            awaits_restore: held.is_empty() && self.is_seed_accounted_for(group),
             obstacles: Vec::new(),
             unfit: sets().flatten().filter(is_unfit).map(|member| member.node).collect(),
             damaged: damaged.map(|(node, _)| *node).collect(),
@@ -346,10 +346,13 @@ impl Survey {
         }
     }
 
-    /// Whether the node that is to receive a group's backup has answered.
-    fn has_seed_answered(&self, group: GroupId) -> bool {
-        let seed = self.registry.as_ref().and_then(|all| all.restored_from(group).1);
-        seed.is_some_and(|seed| self.inventories.contains_key(&seed.node))
+    /// Whether the node that is to receive a group's backup has answered, or was given up.
+    fn is_seed_accounted_for(&self, group: GroupId) -> bool {
+        let Some(registry) = &self.registry else { return false };
+        let seed = registry.restored_from(group).1.map(|seed| seed.node);
+        seed.is_some_and(|node| {
+            self.inventories.contains_key(&node) || !registry.has_directory(node)
+        })
     }
 
     fn name(&self, group: GroupId, record: Option<&GroupRecord>) -> String {

@@ -348,3 +348,20 @@ fn why_full(at_groups_max: &[u64], disk_full: &[u64]) -> String {
         _ => format!("{groups}, and {disks}"),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_zone_gets_half_of_the_voters_if_three_zones_exist() {
+        for (zones, voters) in
+            [("a", 1), ("aabb", 4), ("aabc", 3), ("aaabc", 3), ("aabbc", 5), ("aabbccdd", 7)]
+        {
+            let labels = Vec::from_iter(
+                zones.chars().map(|zone| NodeLabels { zone: zone.into(), ..NodeLabels::default() }),
+            );
+            assert_eq!(voters_for(&Vec::from_iter(&labels), 7), voters, "{zones}");
+        }
+    }
+}

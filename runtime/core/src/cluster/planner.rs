@@ -218,7 +218,7 @@ pub(super) fn meet_rules(cluster: &Cluster<'_>) -> Vec<Move> {
     moves(cluster, &layout)
 }
 
-/// Whether so many nodes are down that nothing should move.
+/// Whether too many nodes are down for anything to move.
 pub(super) fn is_outage(cluster: &Cluster<'_>) -> bool {
     warnings::outage(cluster).is_some()
 }

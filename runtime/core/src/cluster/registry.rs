@@ -33,6 +33,7 @@ use index::{Index, Touched};
 use layouts::{Layout, Rule};
 pub use layouts::{LayoutCommand, NodeProfile, Removal};
 pub use metadata_error::MetadataError;
+pub use open_restore::OpenRestore;
 pub use refusal::{Refusal, RegistryError};
 pub use restoration::{Restoration, RestoreNodes};
 pub use rows::topic_in_row;
@@ -368,7 +369,12 @@ impl Command {
             Self::Checked { .. } | Self::CancelRemoval { .. } | Self::CancelMove { .. } => {
                 WITH_CHECKS
             }
-            Self::Layout(command) if matches!(**command, LayoutCommand::RemoveNode(_)) => {
+            Self::Layout(command)
+                if matches!(
+                    **command,
+                    LayoutCommand::RemoveNode(_) | LayoutCommand::EndRestore(_)
+                ) =>
+            {
                 WITH_MOMENTS
             }
             Self::PutTopics(_) | Self::DeleteTopic(..) | Self::Layout(_) => WITH_TOPICS,
@@ -654,6 +660,7 @@ mod index;
 mod layouts;
 mod metadata_error;
 mod nodes;
+mod open_restore;
 mod refusal;
 mod restoration;
 mod row_hashes;

@@ -25,7 +25,7 @@ pub(super) struct FileSender {
     sent: FileEnds,
     /// Those of them for which there is only its word so far.
     unchecked: BTreeSet<u64>,
-    /// What this pass has yet to bring each file to; `None` removes it.
+    /// The end that each file has yet to reach in this pass; `None` removes it.
     targets: BTreeMap<u64, Option<FileEnd>>,
 }
 

@@ -52,15 +52,15 @@ pub enum PassState {
 /// One snapshot, on the sender's side.
 #[derive(Debug)]
 pub struct SnapshotSender {
-    /// What this pass has yet to read.
+    /// The keys that this pass has yet to read.
     unread: KeySet,
-    /// What flushes have changed since it began.
+    /// The keys that flushes have changed since it began.
     changed: KeySet,
     files: FileSender,
     pin: Option<Pin>,
     is_in_pass: bool,
     passes: u32,
-    /// What this pass has read, and the one before.
+    /// The amounts that this pass and the one before have read.
     pass_bytes: usize,
     earlier_pass_bytes: usize,
     limits: Limits,

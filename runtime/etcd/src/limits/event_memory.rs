@@ -45,7 +45,7 @@ impl EventMemory {
         Arc::new(CountedEvent { _charge: self.charge(bytes_of(&event)), event })
     }
 
-    /// What a watcher may read at once to catch up. Its client may never take that, so it is an eighth of what is free, or of the
+    /// Bytes that a watcher may read at once to catch up. Its client may never take that, so it is an eighth of what is free, or of the
     /// bytes that the client has taken so far: one that reads is spared many small slices.
     pub fn slice_bytes_max(&self, taken_bytes: usize) -> usize {
         (self.free_bytes().max(taken_bytes) / 8).max(CATCH_UP_BYTES_MIN)

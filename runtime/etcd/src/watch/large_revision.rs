@@ -25,7 +25,7 @@ const SLICE_WAIT_MAX: Duration = Duration::from_secs(30);
 /// The number of the field `WatchResponse::events`.
 const EVENTS_FIELD: u32 = 11;
 
-/// What one watcher wants of the revision behind `request.after`.
+/// One watcher's part of the revision behind `request.after`.
 pub(crate) struct LargeRevision {
     past: Arc<Past>,
     request: Events,
@@ -34,7 +34,7 @@ pub(crate) struct LargeRevision {
     compacted: i64,
     /// The next slice, unless the last one was read.
     rest: Option<Slice>,
-    /// What its events take in a response.
+    /// The size of its events in a response.
     bytes: usize,
     /// The part of that which [`Self::next_events`] has given.
     given_bytes: usize,
@@ -90,7 +90,7 @@ impl LargeRevision {
         self.interest.may_be_cut
     }
 
-    /// What all its events take in a response.
+    /// The size of all its events in a response.
     pub fn bytes(&self) -> usize {
         self.bytes
     }

@@ -4,7 +4,8 @@
 //! check the names → empty or create all groups → wait until their old replicas are gone → send each → wait for the other replicas
 //! ```
 //!
-//! Promise: no group serves its new state while another still serves its old one.
+//! Promise: no group serves its new state while another still serves its old one. The repetition of an
+//! interrupted call keeps the writes to the groups that were filled.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use super::files::blocking;
 use super::transfer::{
-    self, Cluster, DELETION_MAX, Holds, Meter, Restoration, Target, Upload, each,
+    self, Cluster, DELETION_MAX, Holds, Meter, Request, Restoration, Target, Upload, each,
 };
 use super::{BackupError, ProgressHook, RestoreOptions};
 
@@ -29,6 +30,9 @@ const ASKED_AT_ONCE: usize = 16;
 const STALL_MAX: Duration = Duration::from_secs(60);
 /// Between two checks meanwhile.
 const POLL: Duration = Duration::from_millis(250);
+
+const RESUMED: &str = "this continues an interrupted restore, and the groups that it had filled keep their new writes. \
+    To delete those too, restore once more";
 
 /// One group on its way back.
 pub(super) struct Job {
@@ -85,7 +89,7 @@ pub(super) async fn fill(
     Ok(filled)
 }
 
-/// What will be done, and the jobs that are due. Changes nothing.
+/// The outcome in advance, and the jobs that are due. Changes nothing.
 async fn check(
     cluster: &impl Cluster,
     jobs: Vec<Job>,
@@ -110,8 +114,11 @@ async fn check(
     looked.sort_by_cached_key(|(target, title, _)| (target.holds != Holds::Nothing, title.clone()));
     let (mut filled, mut due) = (Filled::default(), Vec::new());
     let (mut first_obstacle, mut warnings) = (None, BTreeSet::new());
+    // All groups are emptied before the first is filled, so a call that has left one untouched has filled none.
+    let resumes = looked.iter().all(|(target, ..)| target.unfinished.is_some())
+        && !Mutation::RestoreBegunAnew.is_on();
     for (Target { holds, mut obstacle, warning, replaces_topic, .. }, title, job) in looked {
-        if !options.replace && matches!(holds, Holds::Copying | Holds::Restored) {
+        if (resumes || !options.replace) && matches!(holds, Holds::Copying | Holds::Restored) {
             filled.skipped.push(title);
             continue;
         }
@@ -130,6 +137,9 @@ async fn check(
     }
     if !options.replace && !filled.replaced.is_empty() {
         return Err(BackupError::Occupied(filled.replaced));
+    }
+    if options.replace && !filled.skipped.is_empty() {
+        warnings.insert(RESUMED.to_owned());
     }
     filled.warnings.extend(warnings);
     first_obstacle.map_or(Ok((filled, due)), |why| Err(Refused(why).into()))
@@ -200,7 +210,7 @@ async fn send(
     Ok(())
 }
 
-/// Waits until the groups have their replicas. Returns those that have not.
+/// Waits until the groups have their replicas, and then ends the restore. Returns those that have not.
 async fn replicated(
     cluster: &impl Cluster,
     mut left: Vec<Arc<Restoration>>,
@@ -209,10 +219,13 @@ async fn replicated(
 ) -> Result<Vec<String>, BackupError> {
     let (meter, mut until) =
         (Meter::new("replicating", left.len(), u64::MAX, progress), Instant::now() + patience);
+    let mut unfinished = Vec::new();
     while let Some(restoration) = left.last().filter(|_| Instant::now() < until) {
-        match transfer::look(cluster, restoration).await?.holds {
+        let target = transfer::look(cluster, restoration).await?;
+        match target.holds {
             Holds::Restored => {
                 left.pop();
+                unfinished.extend(target.unfinished);
                 meter.add(1, 0);
                 until = Instant::now() + patience;
             }
@@ -227,6 +240,9 @@ async fn replicated(
                 .into());
             }
         }
+    }
+    if left.is_empty() && !unfinished.is_empty() {
+        transfer::insist(cluster, Request::Finish, transfer::json(&unfinished)).await?;
     }
     Ok(left.iter().map(|it| it.title()).collect())
 }

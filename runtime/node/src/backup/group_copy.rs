@@ -12,7 +12,7 @@ use super::{BackupError, MaintenanceError, SavedGroup};
 /// A state file with this many parts keeps the first half of them, and gets the rest as one.
 const PARTS_MAX: usize = 64;
 
-/// What the groups of one backup share.
+/// Shared by the groups of one backup.
 #[derive(Clone)]
 pub(super) struct Run<C> {
     pub cluster: C,

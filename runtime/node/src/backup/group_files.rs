@@ -38,7 +38,7 @@ pub(super) fn part_path(dir: &Path, group: u64, part: &Part) -> PathBuf {
 /// Adds chunks to a group's files.
 pub(super) struct Writer {
     dir: PathBuf,
-    /// What the files hold. Its index is 0 while they show no one entry.
+    /// The content of the files. Its index is 0 while they show no one entry.
     pub saved: SavedGroup,
     has_parts: bool,
     /// The parts that it has created. Others may be links, and never grow.

@@ -29,6 +29,9 @@ use super::{
 const CHUNK_BYTES: usize = 1 << 20;
 /// The source of a partition that was made anew.
 const NO_SOURCE: u64 = 1;
+/// The warning of a restore that could not give topics its settings.
+const WITHOUT_SETTINGS: &str = "below cluster version 13, retention may delete restored records at once, and lost offsets are \
+     given again: reset the offsets of their consumers";
 
 /// See [`crate::Node::restore`].
 pub async fn restore(
@@ -75,14 +78,14 @@ pub async fn restore(
     let filled = fill(cluster, jobs, &options).await?;
     warnings.extend(filled.warnings);
     // A new cluster has raised its version meanwhile.
-    if has_topics
-        && catalogue.cluster_version < WITH_MOMENTS
-        && transfer::catalogue(cluster).await?.0.cluster_version < WITH_MOMENTS
-    {
-        warnings.push(transfer::WITHOUT_SETTINGS.into());
+    let has_settings = has_topics
+        && (catalogue.cluster_version >= WITH_MOMENTS
+            || transfer::catalogue(cluster).await?.0.cluster_version >= WITH_MOMENTS);
+    if has_topics && !has_settings {
+        warnings.push(WITHOUT_SETTINGS.into());
     }
     let Filled { restored, replaced, skipped, copying, .. } = filled;
-    Ok(Restored { backup, restored, replaced, skipped, copying, warnings })
+    Ok(Restored { backup, restored, replaced, skipped, copying, warnings, has_settings })
 }
 
 /// Makes a group of `rows`, about `bytes` of them, as a restore would. `source` tells them from others. Returns whether it

@@ -20,7 +20,7 @@ use polyraft_core::maintenance::proto::{
     KnownFile, OpenBackup, OpenPass, PassEnd, ReadBackup, Version, WriteRestore,
 };
 
-use super::targets::{begin, look};
+use super::targets::{begin, finish, look};
 use super::transfer::{
     Catalogue, Cluster, Moment, Opened, Pass, PassKind, Request, json, label, parsed,
 };
@@ -69,6 +69,7 @@ impl Cluster for Node {
                 it if label(it.name()) == named => Ok(json(&begin(parts, it, replaces).await?)),
                 _ => Err(Refused("the path names another group than the body".into())),
             },
+            Request::Finish => finish(parts, parsed(&body)?).await.map(|()| Bytes::new()),
             Request::Write { node, group, replica, offset } => {
                 let write = Kind::WriteRestore(WriteRestore { group, replica, offset, part: body });
                 call(parts, NodeId::new(node), write).await.map(|_| Bytes::new())

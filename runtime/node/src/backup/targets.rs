@@ -6,13 +6,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use polyraft_actors::control::maintenance::{
-    Outcome, Refused, Unavailable, awaited, call, is_connected, positions, undeleted,
+    Outcome, Refused, Unavailable, call, is_connected, positions, undeleted,
 };
 use polyraft_actors::control::{checked_change, metadata_calls, registry_client, version_raise};
 use polyraft_actors::node::node_parts::NodeParts;
-use polyraft_core::cluster::cluster_version::WITH_FILES;
+use polyraft_core::cluster::cluster_version::{WITH_FILES, WITH_MOMENTS};
 use polyraft_core::cluster::registry::{
-    Command, Refusal, Registry, RegistryError, Restoration, RestoreNodes,
+    Command, LayoutCommand, OpenRestore, Refusal, Registry, RegistryError, Restoration,
+    RestoreNodes,
 };
 use polyraft_core::cluster::{balancer, planner};
 use polyraft_core::ids::{GroupId, NodeId};
@@ -30,25 +31,28 @@ pub(super) async fn look(
 ) -> Outcome<(Target, Restoration)> {
     let registry = prepared(parts).await?;
     let restoration = restoration.replacing_topic(&registry);
-    registry.check_restoration(&restoration).map_err(RegistryError::from)?;
+    match registry.check_restoration(&restoration) {
+        Err(soon @ Refusal::BeingDeleted(_)) => return Err(Unavailable(soon.to_string())),
+        checked => checked.map_err(RegistryError::from)?,
+    }
     let (restoration, running) = fitted(parts, &registry, restoration);
-    let mut target =
+    let (mut target, open) =
         match (restoration.other_topic(&registry), registry.group_named(restoration.name())) {
             (Some(other), _) => {
                 let mut all = Target { replaces_topic: true, ..Target::default() };
                 // The first partition deletes the other topic, and so answers for all of it.
                 let indexes = (0..other.partitions()).filter(|_| restoration.index() == Some(0));
                 for group in indexes.filter_map(|index| registry.partition(other, index)) {
-                    let one = of_group(parts, &registry, group, None).await?;
+                    let (one, _) = of_group(parts, &registry, group, None).await?;
                     (all.holds, all.obstacle) =
                         (all.holds.max(one.holds), all.obstacle.or(one.obstacle));
                 }
-                all
+                (all, OpenRestore::default())
             }
             (None, Some(group)) => {
                 of_group(parts, &registry, group, Some(restoration.source())).await?
             }
-            (None, None) => Target::default(),
+            (None, None) => Default::default(),
         };
     let down = restoration.awaits(&registry, &running);
     let nowhere = || "no node can take it: see their disks and `limits.groups_max`".to_owned();
@@ -56,7 +60,7 @@ pub(super) async fn look(
         .or(down.map(|node| format!("node {node} does not run. {ADVICE}")))
         .or(restoration.is_nowhere().then(nowhere));
     target.warning = warning(&registry, &restoration, &running);
-    Ok((target, restoration))
+    Ok((target, restoration.noting(open)))
 }
 
 /// The registry, once it can take a restore.
@@ -69,18 +73,10 @@ async fn prepared(parts: &Arc<NodeParts>) -> Outcome<Arc<Registry>> {
             Err(older) => Unavailable(older.to_string()),
         });
     }
-    let starting =
-        members(&registry).find(|it| is_connected(parts, *it) && registry.labels(*it).is_none());
+    let starting = registry
+        .joined_members()
+        .find(|it| is_connected(parts, *it) && registry.labels(*it).is_none());
     starting.map_or(Ok(registry), |node| Err(Unavailable(format!("node {node} is still joining"))))
-}
-
-fn members(registry: &Registry) -> impl Iterator<Item = NodeId> {
-    registry.nodes().iter().filter(|(_, it)| it.is_member() && it.data != 0).map(|(id, _)| *id)
-}
-
-/// Whether a node was removed as dead, or has lost its data in a recovery.
-fn is_given_up(registry: &Registry, node: NodeId) -> bool {
-    registry.nodes().get(&node).is_none_or(|it| it.data == 0)
 }
 
 /// With the members that run.
@@ -93,7 +89,7 @@ fn fitted(
     usages.retain(|node, _| is_connected(parts, *node));
     let full = usages.iter().filter(|(_, it)| it.disk.is_some_and(planner::is_too_full));
     let nodes = RestoreNodes {
-        running: members(registry).filter(|node| is_connected(parts, *node)).collect(),
+        running: registry.joined_members().filter(|node| is_connected(parts, *node)).collect(),
         full: full.map(|(node, _)| *node).collect(),
     };
     let fitted = restoration.fitted(registry, &nodes, |rule, kept| {
@@ -115,17 +111,26 @@ fn warning(
             "topic {name:?} asks for {voters} voters, and {effect} until you add nodes or alter it"
         ));
     }
-    let down = members(registry).find(|node| !running.contains(node))?;
+    if let Some(saved) = restoration.topic()
+        && let Some(now) = registry.topic_by_id(saved.id())
+        && now.partitions() > saved.partitions()
+    {
+        let (name, first) = (now.name(), saved.partitions());
+        return Some(format!(
+            "the partitions of topic {name:?} from {first} on are newer than the backup, and keep their data"
+        ));
+    }
+    let down = registry.joined_members().find(|node| !running.contains(node))?;
     Some(format!("node {down} does not run, and gets its replicas when it returns"))
 }
 
-/// What a group holds, as far as its replicas answer. `source` names the backup that is meant for it.
+/// A group as far as its replicas answer, and the registry's note if it were restored now. `source` names the backup that is meant for it.
 async fn of_group(
     parts: &Arc<NodeParts>,
     registry: &Registry,
     group: GroupId,
     source: Option<u64>,
-) -> Outcome<Target> {
+) -> Outcome<(Target, OpenRestore)> {
     let (replicas, errors) = positions::of_group(parts, group, true).await;
     let mut down = positions::nodes_of(parts, group);
     down.retain(|node| !is_connected(parts, *node));
@@ -134,8 +139,8 @@ async fn of_group(
         seed.map(|seed| replicas.0.get(&seed.node).filter(|it| it.replica == seed.replica.get()));
     let is_unfilled = seeded == Some(None)
         && replicas.0.is_empty()
-        && seed.is_some_and(|it| !down.contains(&it.node) || is_given_up(registry, it.node));
-    let given_up = down.iter().filter(|it| is_given_up(registry, **it));
+        && seed.is_some_and(|it| !down.contains(&it.node) || !registry.has_directory(it.node));
+    let given_up = down.iter().filter(|it| !registry.has_directory(**it));
     // Replicas on nodes that are down have no acknowledged write that a quorum lacks, and get none.
     let is_known = errors.len() <= given_up.count()
         || errors.len() <= down.len() && (is_unfilled || replicas.is_quorum(|_| true));
@@ -159,14 +164,35 @@ async fn of_group(
         _ => return Err(Unavailable("its replicas are busy".into())),
     };
     let unknown = errors.first().filter(|_| !is_known).map(ToString::to_string);
-    let undeletable =
-        awaited(registry, group, &down).map(|node| format!("node {node} does not run"));
-    Ok(Target {
+    let open = next_note(registry, group, &replicas);
+    down.retain(|node| registry.has_directory(*node));
+    let awaited =
+        if registry.version() >= WITH_MOMENTS { open.awaited(&down) } else { down.pop_first() };
+    let undeletable = awaited.map(|node| format!("node {node} does not run"));
+    let target = Target {
         holds,
         obstacle: unknown.or(undeletable).map(|why| format!("{why}. {ADVICE}")),
         undeleted: undeleted(parts, registry, group).map(NodeId::get),
+        unfinished: registry
+            .open_restore(group)
+            .filter(|(of, _)| Some(*of) == source)
+            .map(|_| group.get()),
         ..Target::default()
-    })
+    };
+    Ok((target, open))
+}
+
+/// A group that was emptied before keeps its note: no replica is left that could name the earlier voters.
+fn next_note(registry: &Registry, group: GroupId, replicas: &Survivors) -> OpenRestore {
+    let mut sets: Vec<BTreeSet<NodeId>> = replicas
+        .voter_sets()
+        .map(|set| set.iter().map(|it| NodeId::new(it.node)).collect())
+        .collect();
+    if let Some((_, open)) = registry.open_restore(group).filter(|_| sets.is_empty()) {
+        return open.clone();
+    }
+    sets.extend(registry.assignment(group).map(|it| it.voters));
+    OpenRestore::after(&sets)
 }
 
 /// Whether a group has several voters, and lacks only replicas on nodes that are `down`. It is settled when those return.
@@ -190,7 +216,7 @@ pub(super) async fn begin(
     let registry = checked_change::current(parts).await?;
     let existing = registry.group_named(restoration.name());
     if let Some((group, seed)) = existing.and_then(|it| Some((it, registry.restored_from(it).1?)))
-        && !is_given_up(&registry, seed.node)
+        && registry.has_directory(seed.node)
     {
         // Else it might be installed, and take writes, right after it was seen to be empty.
         call(parts, seed.node, Kind::CancelRestore(group.get())).await?;
@@ -212,4 +238,11 @@ pub(super) async fn begin(
     let seed = checked_change::current(parts).await?.restored_from(group).1;
     let seed = seed.ok_or_else(|| Refused("it was changed by somebody else meanwhile".into()))?;
     Ok(Seed { node: seed.node.get(), group: group.get(), replica: seed.replica.get() })
+}
+
+/// From now on a replacement restores these groups again.
+pub(super) async fn finish(parts: &Arc<NodeParts>, groups: Vec<u64>) -> Outcome<()> {
+    let end = LayoutCommand::EndRestore(groups.into_iter().map(GroupId::new).collect());
+    registry_client::insist(parts, end.into()).await?;
+    Ok(())
 }

@@ -25,9 +25,6 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{BackupError, Progress, ProgressHook, SavedGroup};
 
-/// The warning of a restore that could not give topics its settings.
-pub const WITHOUT_SETTINGS: &str = "below cluster version 13, retention may delete restored records at once, and lost offsets are \
-     given again: reset the offsets of their consumers";
 /// How long a step is repeated while the cluster is unavailable: an election, or a restart of the node that is asked.
 pub(super) const RETRY_MAX: Duration = Duration::from_secs(15);
 /// How long the earlier replicas of a group may take to be deleted.
@@ -100,6 +97,8 @@ pub enum Request {
         replica: u64,
         offset: u64,
     },
+    /// The restore of the groups in the body has ended. Needs cluster version 13.
+    Finish,
 }
 
 impl Request {
@@ -118,6 +117,7 @@ impl Request {
                 ("GET", format!("/backup/parts/{node}/{ticket}/{offset}"))
             }
             Self::Complete { began_ms } => ("POST", format!("/backup/complete/{began_ms}")),
+            Self::Finish => ("POST", "/restore/finish".into()),
             Self::Look => ("PUT", "/restore/target".into()),
             Self::Begin { replaces: false, label } => ("POST", format!("/restore/fill/{label}")),
             Self::Begin { replaces: true, label } => ("POST", format!("/restore/replace/{label}")),
@@ -142,6 +142,7 @@ impl Request {
                 Self::Read { node: number(2)?, ticket: number(3)?, offset: number(4)? }
             }
             ["backup", "complete", _] => Self::Complete { began_ms: number(2)? },
+            ["restore", "finish"] => Self::Finish,
             ["restore", "target"] => Self::Look,
             ["restore", "parts", ..] => Self::Write {
                 node: number(2)?,
@@ -258,6 +259,8 @@ pub(super) struct Target {
     pub replaces_topic: bool,
     /// A node that has yet to delete a replica of the earlier state.
     pub undeleted: Option<u64>,
+    /// The group's id, if a restore of the same backup has begun with it and has not ended.
+    pub unfinished: Option<u64>,
 }
 
 /// The replica that receives a backup.

@@ -18,6 +18,6 @@ async fn slips_with_topics_and_restores_are_refused_or_named() {
     cluster.succeeds(1, &format!("cluster backup {dir}"), "");
     let restore = format!("cluster restore {dir} --group t/0");
     cluster.fails(1, &format!("{restore} --as t2"), "only under its own name");
-    cluster.succeeds(1, &format!("{restore} --replace --yes"), "retention by age waits");
+    cluster.succeeds(1, &format!("{restore} --replace --yes"), "retention waits");
     cluster.fails(1, "topic delete __kafka_cluster --yes", "--accept-data-loss");
 }

@@ -94,7 +94,8 @@ impl BalanceView {
         let kept = registry.nodes().iter().filter(|(_, it)| it.state != NodeState::Removed);
         let mut nodes: BTreeMap<_, _> =
             kept.map(|(id, it)| (id.get(), NodeShare::of(registry, *id, it))).collect();
-        let (mut counts, mut groups) = (Counts::default(), Vec::new());
+        let mut counts = Counts { lost: registry.lost_partitions().count(), ..Counts::default() };
+        let mut groups = Vec::new();
         let ids = registry.groups().keys().filter(|id| **id != REGISTRY_GROUP);
         let ids = ids.filter(|id| only.is_none_or(|only| only == id.get()));
         for state in ids.filter_map(|id| GroupState::of(node, registry, *id)) {

@@ -78,6 +78,9 @@ pub struct GroupState {
 pub struct Counts {
     /// All of them.
     pub groups: usize,
+    /// Partitions that have no group, and so are not among them.
+    #[serde(default)]
+    pub lost: usize,
     /// Those without a known leader.
     pub leaderless: usize,
     /// See [`GroupState::is_refusing_writes`].

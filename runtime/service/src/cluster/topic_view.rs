@@ -111,6 +111,7 @@ impl TopicSummary {
     fn of(node: &Node, registry: &Registry, topic: &Topic) -> Self {
         let mut counts = Counts::default();
         partitions(node, registry, topic, 0).for_each(|partition| counts.add(&partition.state));
+        counts.lost = (topic.partitions() as usize).saturating_sub(counts.groups);
         Self {
             name: topic.name().to_owned(),
             kind: topic.kind().to_owned(),
@@ -118,7 +119,7 @@ impl TopicSummary {
             group_prefix: topic.group_name(0).trim_end_matches('0').to_owned(),
             spread: SpreadChange::of(&topic.config().spread),
             min_in_sync: topic.min_in_sync(),
-            missing: (topic.partitions() as usize).saturating_sub(counts.groups),
+            missing: counts.lost,
             counts,
         }
     }

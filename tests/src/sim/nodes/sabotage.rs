@@ -186,6 +186,7 @@ impl Sabotage {
         Self::Code(Mutation::MomentUnchecked),
         Self::Code(Mutation::PinnedRowsOverwritten),
         Self::Code(Mutation::RestoredOneByOne),
+        Self::Code(Mutation::RestoreBegunAnew),
         Self::Code(Mutation::PrunedAfterLoss),
         Self::Code(Mutation::ZonesIgnored),
         Self::Service(ServiceMutation::LostOffsetsReused),

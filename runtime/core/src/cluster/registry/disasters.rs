@@ -145,7 +145,7 @@ impl Registry {
         }
     }
 
-    /// What gives up the groups that have no replica but on a `dead` node; `None` unless a partition is among them.
+    /// The recovery that gives up the groups that have no replica but on a `dead` node; `None` unless a partition is among them.
     /// Other groups can be removed one by one, or wait for the node.
     #[doc(hidden)]
     pub fn loss_of(&self, dead: NodeId) -> Option<Recovery> {

@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    GroupRecord, NodeState, Placement, REGISTRY_GROUP, REPLICAS_MAX, Refusal, Registry,
-    ReplicaRecord, ReplicaState,
+    GroupRecord, NodeState, OpenRestore, Placement, REGISTRY_GROUP, REPLICAS_MAX, Refusal,
+    Registry, ReplicaRecord, ReplicaState,
 };
 use crate::cluster::cluster_version::{WITH_MOMENTS, WITH_SESSIONS};
 use crate::cluster::placement::{Assignment, NodeLabels, Spread};
@@ -42,6 +42,7 @@ pub(crate) struct Layout {
     pub(crate) seed: ReplicaId,
     /// Of a group on named nodes, once a removal or a restore has left it with fewer; else 0.
     pub(crate) voters_asked: u8,
+    pub(crate) open_restore: Option<Box<OpenRestore>>,
 }
 
 /// What a node's configuration says about its share of the replicas.
@@ -76,6 +77,8 @@ pub enum LayoutCommand {
     Cancel,
     /// A node leaves, and the planner has chosen where its groups go. Needs cluster version 13.
     RemoveNode(Removal),
+    /// A restore of these groups has ended. Needs cluster version 13.
+    EndRestore(BTreeSet<GroupId>),
 }
 
 /// A checked removal of a node.
@@ -219,6 +222,7 @@ impl Registry {
                 self.cancel_move(group)?;
             }
             LayoutCommand::Resume => (self.is_paused, self.replan) = (false, self.revision + 1),
+            LayoutCommand::EndRestore(groups) => self.end_restore(groups),
             LayoutCommand::Pause => self.is_paused = true,
             LayoutCommand::Cancel => {
                 self.is_paused = true;

@@ -31,6 +31,18 @@ impl Registry {
         Ok(record)
     }
 
+    /// The members that have a data directory.
+    #[doc(hidden)]
+    pub fn joined_members(&self) -> impl Iterator<Item = NodeId> {
+        self.nodes.iter().filter(|(_, it)| it.is_member() && it.data != 0).map(|(node, _)| *node)
+    }
+
+    /// False for a node that has not joined, was removed as dead, or has lost its data in a recovery.
+    #[doc(hidden)]
+    pub fn has_directory(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|record| record.data != 0)
+    }
+
     /// The node that has this address and has not been removed.
     pub fn node_at(&self, address: &str) -> Option<NodeId> {
         let is_there = |record: &NodeRecord| {

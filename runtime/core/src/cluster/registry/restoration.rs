@@ -5,14 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::layouts::{Layout, Rule};
-use super::{Placement, Registry};
+use super::{OpenRestore, Placement, Registry};
 use crate::cluster::cluster_version::WITH_MOMENTS;
 use crate::cluster::placement::{Assignment, Spread};
 use crate::cluster::topic::{PartitionName, Topic, TopicId};
 use crate::ids::{GroupId, NodeId, ReplicaId};
-
-/// A restored group gets further voters two at a time until all are there.
-const RUNNING_VOTERS_MIN: usize = 3;
 
 /// A group as a backup describes it. Every replica of a group of this name is retired, and a new one awaits the backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,7 +29,7 @@ pub struct Restoration {
     pub(crate) is_placed_anew: bool,
     /// The epoch of another topic of the same name, which is deleted; else 0. Likewise.
     pub(crate) replaced_epoch: u64,
-    /// What its topic gets, whether that exists or not. Likewise.
+    /// Settings that its topic gets, whether that exists or not. Likewise.
     pub(crate) settings: BTreeMap<String, String>,
 }
 
@@ -83,8 +80,13 @@ impl Restoration {
     fn placed_as(self, registry: &Registry, group: GroupId) -> Self {
         let Some(record) = registry.groups.get(&group) else { return self };
         let (source, none) = (self.layout.source, ReplicaId::new(0));
-        let layout =
-            Layout { source, seed: none, first_new_learner: none, ..registry.layout(group) };
+        let layout = Layout {
+            source,
+            seed: none,
+            first_new_learner: none,
+            open_restore: None,
+            ..registry.layout(group)
+        };
         Self { placement: record.placement.clone(), layout, ..self }
     }
 
@@ -137,7 +139,7 @@ impl Restoration {
         PartitionName::parse(&self.name).map(|it| it.index)
     }
 
-    /// What tells its backup from others.
+    /// The number that tells its backup from others.
     pub fn source(&self) -> u64 {
         self.layout.source
     }
@@ -164,8 +166,17 @@ impl Restoration {
             Placement::Everywhere => true,
         };
         let (up, down): (Vec<_>, Vec<_>) =
-            joined(registry).filter(votes).partition(|it| running.contains(it));
-        down.first().copied().filter(|_| up.len() < RUNNING_VOTERS_MIN)
+            registry.joined_members().filter(votes).partition(|it| running.contains(it));
+        // Earlier releases add voters two at a time until all are there.
+        let needed = if registry.version() >= WITH_MOMENTS { 2 } else { 3 };
+        down.first().copied().filter(|_| up.len() < needed)
+    }
+
+    /// With this note, if the cluster version allows it. Call it after [`Self::fitted`].
+    #[must_use]
+    pub fn noting(mut self, open: OpenRestore) -> Self {
+        self.layout.open_restore = self.is_placed_anew.then(|| Box::new(open));
+        self
     }
 
     /// Whether it has no node. For what is fitted.
@@ -202,7 +213,7 @@ impl Restoration {
         }
         if existing.is_none() || is_newest {
             let stays = |node: &NodeId, is_named| match is_named {
-                true => existing.is_some() || joined(registry).any(|it| it == *node),
+                true => existing.is_some() || registry.joined_members().any(|it| it == *node),
                 false => {
                     nodes.running.contains(node)
                         && (existing.is_some() || !nodes.full.contains(node))
@@ -266,8 +277,4 @@ impl Restoration {
         layout.is_leader_pinned &= new.leader.is_some();
         (layout.learners, layout.leader) = (new.learners, new.leader);
     }
-}
-
-fn joined(registry: &Registry) -> impl Iterator<Item = NodeId> {
-    registry.nodes.iter().filter(|(_, it)| it.is_member() && it.data != 0).map(|(node, _)| *node)
 }

@@ -33,7 +33,7 @@ pub(super) struct TakeArgs {
     /// Bytes per second, at least 1MiB.
     #[arg(long, value_name = "SIZE", default_value = "32MiB", value_parser = size)]
     rate: u64,
-    /// Once this backup is complete, keep so many complete ones, and DELETE older ones. The last one before a recovery stays.
+    /// Once this backup is complete, keep this many complete ones, and DELETE older ones. The last one before a recovery stays.
     #[arg(long, value_name = "COUNT", conflicts_with = "groups")]
     keep: Option<NonZeroUsize>,
     #[command(flatten)]

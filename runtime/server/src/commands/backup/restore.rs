@@ -39,7 +39,7 @@ pub(crate) struct RestoreArgs {
     /// Make every check, and say what would be restored and deleted. Change nothing.
     #[arg(long)]
     dry_run: bool,
-    /// For this long, no record of the restored topics expires by its age.
+    /// For this long, retention deletes no record of the restored topics.
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = duration)]
     hold_retention: Duration,
     #[command(flatten)]
@@ -160,13 +160,11 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), CommandError> {
     done.warnings.iter().try_for_each(|warning| print(&format!("warning: {warning}\n")))?;
     let is_of_kafka =
         |name: &str| PartitionName::parse(name).is_some_and(|it| it.kind == PARTITION_KIND);
-    let is_held =
-        !done.warnings.iter().any(|it| it == polyraft::backup::transfer::WITHOUT_SETTINGS);
-    if is_held
+    if done.has_settings
         && done.backup.manifest.groups.iter().any(|it| is_of_kafka(&it.name) && is_meant(&it.title))
     {
         print(&format!(
-            "retention by age waits until {}; to end that earlier: polyraft topic alter TOPIC --unset {RETENTION_HOLD_SETTING}\n",
+            "retention waits until {}; to end that earlier: polyraft topic alter TOPIC --unset {RETENTION_HOLD_SETTING}\n",
             time(held_until_ms)
         ))?;
     }
@@ -182,7 +180,7 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), CommandError> {
     }
 }
 
-/// What a dry run has found.
+/// The report of a dry run.
 fn plan(found: &Restored) -> String {
     let parts = [
         ("would be restored", &found.restored),

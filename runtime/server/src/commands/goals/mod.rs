@@ -33,7 +33,15 @@ pub(super) fn node_removed(view: &ClusterView, node: u64, is_dead: bool) -> Prog
     let voting: Vec<_> =
         health.groups().filter(|(_, group)| group.voters.contains(&node)).collect();
     if let Some(why) = blockers(health, voting.iter().copied()) {
-        return Blocked(format!("{left}; {why}"));
+        let needs_operator = voting.iter().any(|(_, group)| {
+            matches!(blocker(health, group), Some(Blocker::Lost(_) | Blocker::Restore))
+        });
+        return match is_dead && !health.is_up(node) && needs_operator {
+            true => Failed(format!(
+                "node {node} is given up, and its removal ends once this is mended: {why}"
+            )),
+            false => Blocked(format!("{left}; {why}")),
+        };
     }
     let is_stalled = health.stalled.contains(&node) && voting.is_empty();
     if is_dead || health.is_up(node) && !is_stalled {
@@ -182,11 +190,12 @@ fn working_unless_blocked(
     }
 }
 
-/// Why a group cannot get to where it is to be, the worst first. Each has the nodes that it waits for.
+/// Why a group cannot get to where it is to be, the worst first. With the nodes that it waits for.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Blocker {
     /// Too many voters were given up as dead, or came back with an empty disk.
     Lost(BTreeSet<u64>),
+    Restore,
     NoQuorum(BTreeSet<u64>),
     Needs(BTreeSet<u64>),
 }
@@ -208,6 +217,9 @@ fn blockers<'a>(
         match blocker {
             Blocker::Lost(nodes) => {
                 format!("{names} {has} no quorum: {}", ways_out(&nodes, &groups))
+            }
+            Blocker::Restore => {
+                format!("{names} {has} an unfinished restore: repeat that if it was interrupted")
             }
             Blocker::NoQuorum(nodes) => {
                 format!("{names} {has} no quorum: start {}", wording::nodes(&nodes))
@@ -253,6 +265,7 @@ fn blocker(health: &HealthView, group: &GroupView) -> Option<Blocker> {
     let needs_gone = !gone.is_empty() && gone.len() * 2 >= group.voters.len();
     let down = &health.down(&group.voters) - &gone;
     match group.has_quorum {
+        false if group.awaits_restore => return Some(Blocker::Restore),
         false if needs_gone => return Some(Blocker::Lost(gone)),
         false if !down.is_empty() => return Some(Blocker::NoQuorum(down)),
         _ => {}

@@ -69,9 +69,11 @@ fn every_keyspace_without_a_quorum_is_named_with_advice_that_can_work() {
     assert_is(moved(&view), Blocked, "has no quorum: bring node 3 back");
     assert_is(
         node_removed(&view, 3, true),
-        Blocked,
+        Failed,
         "and 21 more have no quorum: bring node 3 back",
     );
+    view.app().awaits_restore = true;
+    assert_is(node_removed(&view, 3, true), Failed, "\"app\" has an unfinished restore");
 }
 
 #[test]

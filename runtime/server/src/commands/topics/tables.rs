@@ -18,8 +18,7 @@ const TROUBLES: [&str; 6] =
 pub(super) fn topics(list: &TopicList) -> String {
     let mut table =
         Table::new(["topic", "kind", ">epoch", ">partitions", ">min-in-sync", "state", "spread"]);
-    for TopicSummary { name, kind, epoch, spread, min_in_sync, counts, missing, .. } in &list.topics
-    {
+    for TopicSummary { name, kind, epoch, spread, min_in_sync, counts, .. } in &list.topics {
         let [epoch, partitions, min] =
             [epoch.to_string(), counts.groups.to_string(), min_in_sync.to_string()];
         table.push([
@@ -28,7 +27,7 @@ pub(super) fn topics(list: &TopicList) -> String {
             epoch,
             partitions,
             min,
-            if *missing > 0 { format!("{missing} lost") } else { state(counts) },
+            state(counts),
             flags(spread),
         ]);
     }
@@ -168,7 +167,7 @@ fn state(counts: &Counts) -> String {
         .troubles()
         .into_iter()
         .zip(TROUBLES)
-        .chain([(counts.damaged, "damaged")])
+        .chain([(counts.damaged, "damaged"), (counts.lost, "lost")])
         .filter(|(count, _)| *count > 0);
     let text = wording::list(found.map(|(count, word)| format!("{count} {word}")), ", ");
     if text.is_empty() { "healthy".to_owned() } else { text }

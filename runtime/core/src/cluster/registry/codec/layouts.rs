@@ -7,7 +7,9 @@ use prost::Message;
 
 use super::{CodecError, bytes, id, nodes, proto, raw_nodes};
 use crate::cluster::placement::{Assignment, Domain, NodeLabels, Spread};
-use crate::cluster::registry::{Layout, LayoutCommand, NodeProfile, Removal, Rule, TopicUpdate};
+use crate::cluster::registry::{
+    Layout, LayoutCommand, NodeProfile, OpenRestore, Removal, Rule, TopicUpdate,
+};
 use crate::cluster::topic::{Topic, TopicConfig, TopicId};
 use crate::ids::{GroupId, NodeId, ReplicaId};
 
@@ -84,6 +86,10 @@ pub(super) fn layout_to_proto(layout: &Layout) -> Option<proto::Layout> {
         source: layout.source,
         seed: layout.seed.get(),
         voters_asked: layout.voters_asked.into(),
+        open_restore: layout.open_restore.as_ref().map(|it| proto::OpenRestore {
+            earlier_voters: raw_nodes(&it.earlier_voters),
+            earlier_quorum: it.earlier_quorum.into(),
+        }),
     })
 }
 
@@ -101,6 +107,14 @@ pub(super) fn layout_from_proto(raw: proto::Layout) -> Result<Layout, CodecError
         source: raw.source,
         seed: ReplicaId::new(raw.seed),
         voters_asked: count(raw.voters_asked)?,
+        open_restore: raw.open_restore.map(open_restore_from_proto).transpose()?.map(Box::new),
+    })
+}
+
+fn open_restore_from_proto(raw: proto::OpenRestore) -> Result<OpenRestore, CodecError> {
+    Ok(OpenRestore {
+        earlier_voters: nodes(raw.earlier_voters)?,
+        earlier_quorum: count(raw.earlier_quorum)?,
     })
 }
 
@@ -236,6 +250,10 @@ pub(super) fn command_to_proto(command: &LayoutCommand) -> proto::ChangeLayout {
             (raw.node, raw.removal) = (removal.node.get(), Some(removal_to_proto(removal)));
             Kind::RemoveNode
         }
+        LayoutCommand::EndRestore(groups) => {
+            raw.groups = groups.iter().map(|group| group.get()).collect();
+            Kind::EndRestore
+        }
         LayoutCommand::Resume => Kind::Resume,
         LayoutCommand::Pause => Kind::Pause,
         LayoutCommand::Cancel => Kind::Cancel,
@@ -261,6 +279,10 @@ pub(super) fn command_from_proto(raw: proto::ChangeLayout) -> Result<LayoutComma
         Kind::RemoveNode => {
             let removal = raw.removal.ok_or(CodecError::Missing("removal"))?;
             LayoutCommand::RemoveNode(removal_from_proto(id(raw.node, NodeId::new)?, removal)?)
+        }
+        Kind::EndRestore => {
+            let groups = raw.groups.into_iter().map(|group| id(group, GroupId::new));
+            LayoutCommand::EndRestore(groups.collect::<Result<_, _>>()?)
         }
         Kind::Resume => LayoutCommand::Resume,
         Kind::Pause => LayoutCommand::Pause,

@@ -53,7 +53,7 @@ struct Progress {
 }
 
 impl Progress {
-    /// What is sent for a slice: a fragment, or the next part of one response.
+    /// The message for a slice: a fragment, or the next part of one response.
     fn encode(&mut self, events: Vec<Event>) -> Parts {
         if self.events.may_be_cut() && self.events.bytes() > EVENT_BYTES_MAX {
             let fragment = !self.events.is_done();

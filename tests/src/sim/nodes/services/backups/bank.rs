@@ -78,7 +78,7 @@ pub struct Entry {
     value: u64,
 }
 
-/// What the bank's clients share.
+/// Shared by the bank's clients.
 #[derive(Default)]
 pub struct Books {
     pub nodes: RefCell<BTreeMap<NodeId, Node>>,
@@ -166,7 +166,7 @@ impl Books {
         assert!(lost.is_none(), "{lost:?} is lost");
     }
 
-    /// What an accountant does after an announced loss. The clients are stopped.
+    /// Settles the books after an announced loss. The clients are stopped.
     pub async fn reconcile(&self) {
         self.acknowledged.borrow_mut().clear();
         for turn in 0..20 {

@@ -1,12 +1,14 @@
-//! What the operator does, and what must hold after each step.
+//! The operator's steps, each with its checks.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
+use std::sync::Arc;
 use std::time::Duration;
 
-use polyraft::backup::{self, Backup, BackupOptions, RestoreOptions};
+use polyraft::backup::{self, Backup, BackupOptions, Progress, RestoreOptions};
 use polyraft::recovery::Fate;
-use polyraft::{NodeId, REGISTRY_GROUP, Role};
+use polyraft::{GroupId, NodeId, REGISTRY_GROUP, Role};
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::bank::{self, Entry};
@@ -18,7 +20,7 @@ use crate::sim::nodes::world::CALM;
 /// A backup of all groups.
 pub struct Taken {
     backup: Backup,
-    /// What was acknowledged before it began.
+    /// The entries that were acknowledged before it began.
     due: Vec<Entry>,
     /// Whether it is the last one before a recovery or a new cluster.
     must_stay: bool,
@@ -114,39 +116,61 @@ impl Operator {
         let (api, mut options) = (self.api(), RestoreOptions::default());
         options.groups = groups.iter().map(ToString::to_string).collect();
         options.replace = replace;
-        let patience = Duration::from_millis(self.world.dice.below(3_000));
-        let is_interrupted = self.world.dice.per_mille(300);
-        if is_interrupted
-            && timeout(patience, api.restore(self.folder.path(), options.clone())).await.is_err()
-        {
-            self.world.note("restore interrupted", String::new);
-            self.world.pass(1_000).await;
+        let began_us = api.fitness().time_ms() * 1_000;
+        let mut filled = Vec::new();
+        if self.world.dice.per_mille(400) {
+            self.interrupt_restore(options.clone()).await;
+            filled.extend(
+                self.leaders(began_us).filter(|it| it.1).map(|it| api.metadata().title(it.0)),
+            );
         }
         let restored = tokio::select! {
             biased;
             restored = api.restore(self.folder.path(), options) => restored,
-            () = self.await_mixed_states(), if groups.is_empty() && replace => {
+            () = self.await_mixed_states(began_us), if groups.is_empty() && replace => {
                 panic!("a restored group serves beside one with its old state")
             }
         };
         let restored =
             restored.unwrap_or_else(|error| panic!("{error}\n{}", self.world.describe()));
+        let again = filled.iter().find(|title| restored.restored.contains(title));
+        assert!(again.is_none(), "the repetition has deleted the new writes of {again:?}");
         assert_eq!(restored.copying, [""; 0]);
         self.records.accept_loss();
         restored.backup
     }
 
-    /// A restored group's index is the time of its restore.
-    async fn await_mixed_states(&self) {
-        let began_us = self.world.cluster.nodes[0].api.fitness().time_ms() * 1_000;
-        loop {
-            let all = self.world.cluster.nodes.iter().flat_map(|node| node.api.status().groups);
-            let leaders = all.filter(|it| {
-                it.role == Role::Leader && it.group != REGISTRY_GROUP && !it.health.is_out()
-            });
-            if BTreeSet::from_iter(leaders.map(|it| it.last.get() >= began_us)).len() == 2 {
-                return;
+    /// Drops the call at any time before it waits for the other replicas.
+    async fn interrupt_restore(&mut self, mut options: RestoreOptions) {
+        let (api, is_sent) = (self.api(), Arc::new(Notify::new()));
+        let sent = is_sent.clone();
+        let note_stage = move |it: Progress| {
+            if it.stage == "replicating" {
+                sent.notify_one();
             }
+        };
+        options.progress = note_stage.into();
+        tokio::select! {
+            biased;
+            () = is_sent.notified() => {}
+            () = sleep(Duration::from_millis(self.world.dice.below(3_000))) => {}
+            ended = api.restore(self.folder.path(), options) => panic!("{ended:?}"),
+        }
+        self.world.note("restore interrupted", String::new);
+        self.world.pass(1_000).await;
+    }
+
+    /// The groups that have a leader, each with whether it was restored since `began_us`. Its index is then that time or later.
+    fn leaders(&self, began_us: u64) -> impl Iterator<Item = (GroupId, bool)> {
+        let all = self.world.cluster.nodes.iter().flat_map(|node| node.api.status().groups);
+        all.filter(|it| {
+            it.role == Role::Leader && it.group != REGISTRY_GROUP && !it.health.is_out()
+        })
+        .map(move |it| (it.group, it.last.get() >= began_us))
+    }
+
+    async fn await_mixed_states(&self, began_us: u64) {
+        while BTreeSet::from_iter(self.leaders(began_us).map(|(_, is_new)| is_new)).len() < 2 {
             sleep(Duration::from_millis(200)).await;
         }
     }
@@ -171,9 +195,16 @@ impl Operator {
             .note(if is_new_cluster { "new cluster" } else { "restored in place" }, String::new);
     }
 
-    /// Its clients go on, and their group keeps its offsets.
+    /// Its clients go on, and their group keeps its offsets. Sometimes a node is down meanwhile.
     async fn restore_topic(&mut self) {
+        let mut down = None;
+        if self.world.dice.per_mille(500) {
+            let node = self.world.any_running().id;
+            down = Some((node, self.crash(node).await));
+            self.world.pass(5_000).await;
+        }
         self.restore(&[records::TOPIC], true).await;
+        down.into_iter().for_each(|(node, remains)| self.start(node, remains));
         self.world.note("topic restored", String::new);
     }
 

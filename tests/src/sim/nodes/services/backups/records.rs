@@ -43,7 +43,7 @@ const CONSUMER_PAUSE: Duration = Duration::from_millis(500);
 /// The numbers of records, by partition.
 type Numbers = [BTreeSet<u32>; 2];
 
-/// What the clients share.
+/// Shared by the clients.
 #[derive(Default)]
 pub struct Records {
     brokers: RefCell<BTreeMap<NodeId, (Broker, Tasks)>>,
@@ -61,7 +61,7 @@ struct Seen {
     ends: [i64; 2],
 }
 
-/// What was acknowledged at one time, and the last number so far.
+/// The records that were acknowledged at one time, and the last number so far.
 pub struct Progress(Numbers, u32);
 
 impl Records {
@@ -202,7 +202,7 @@ impl Records {
         Some(next)
     }
 
-    /// What was sent so far need not be consumed any more.
+    /// The records so far need not be consumed any more.
     pub fn accept_loss(&self) {
         let seen = &mut *self.seen.borrow_mut();
         seen.lost_upto = seen.last_number;
