@@ -37,7 +37,7 @@ format() {
 lint_scripts() {
     local bin="$TOOL_CACHE/linters/bin"
     files '*.py' | xargs "$bin/ruff" check --no-cache --config .ci/ruff.toml
-    files '*.py' ':!tests' | xargs "$bin/mypy" --strict --cache-dir "$CARGO_TARGET_DIR/ci/mypy"
+    files '*.py' ':!tests' | MYPYPATH=tests/kafka xargs "$bin/mypy" --strict --cache-dir "$CARGO_TARGET_DIR/ci/mypy"
     MYPYPATH=tests/kafka "$bin/mypy" --strict --cache-dir "$CARGO_TARGET_DIR/ci/mypy" tests/disks \
         tests/kafka/{backup_cost,space,lasting,throttled}.py
     git grep --untracked -lE '^#(!.*[/ ](ba)?sh$| shellcheck shell=)' -- ':!*.md' ':!*.rs' ':!*.py' |

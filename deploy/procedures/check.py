@@ -3,7 +3,8 @@
 
     deploy/procedures/check.py --binary target/debug/polyraft [--only TEXT] [--jobs N] [--verbose]
 
-Fails if a command fails, if an acknowledged write is lost, or if the guide has commands that no drill has run.
+Fails if a command fails, if an acknowledged key, record or offset is lost, if a consumer skips a record,
+or if the guide has commands that no drill has run.
 Each drill has machines of its own, in namespaces that end with it. `ssh` and `systemctl` are stand-ins.
 Needs root, iproute2, curl, jq, openssl, etcdctl, and systemd's `systemd-sysusers` and `systemd-tmpfiles`.
 """
@@ -113,7 +114,8 @@ def inside(drill: Drill, guide: Document, binary: Path) -> bool:
             print(f"node {node}:", operator.ask(node, "curl -sm 5 127.0.0.1:2381/readyz; polyraft cluster status; true"))
         traceback.print_exc(file=sys.stdout)
         return False
-    print(f"{sum(map(len, operator.writer.ledger().values()))} writes")
+    writes = sum(map(len, operator.writer.ledger().values()))
+    print(f"{writes} writes, {len(operator.writer.consumer.seen)} records consumed")
     print(RAN + json.dumps(sorted(operator.ran)))
     return True
 

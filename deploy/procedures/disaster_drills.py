@@ -6,6 +6,7 @@ from pathlib import Path
 
 from drills import Drill, founded, grown, regain_three, start_cluster
 from operator_shell import Operator, wait_for
+from records import PARTITION, TOPIC
 from writer import keys
 
 BACKUPS = "/var/backups/polyraft"
@@ -18,6 +19,10 @@ def read(operator: Operator, node: int, keyspace: str) -> set[str]:
 def lose_others(operator: Operator, node: int) -> list[int]:
     """Kills the other nodes, after they have acknowledged writes that this one lacks."""
     dead = [other for other in operator.host if other != node]
+    committed = operator.writer.consumer.committed
+    # This node has that commit by the time that further writes are read back.
+    operator.verify()
+    operator.writer.consumer.floor = committed
     operator.machines.unplug(operator.host[node])
     for keyspace, written in operator.writer.acknowledged.items():
         wanted = len(written) + 3
@@ -80,6 +85,7 @@ def restore_cluster(operator: Operator, node: int) -> None:
     """All machines are destroyed, and the backup goes to a smaller cluster."""
     operator.run("Back up on a timer", node=node)
     before = operator.writer.ledger()
+    operator.writer.consumer.floor = operator.writer.consumer.committed
     operator.run("Take a backup", node=node)
     operator.shell(f"on $node tar -C / -c {BACKUPS[1:]} > backups.tar", node=node)
     operator.writer.acknowledged = {}
@@ -87,7 +93,7 @@ def restore_cluster(operator: Operator, node: int) -> None:
         operator.machines.destroy(machine)
     for folder in map(Path, ("certs", "tokens")):
         shutil.rmtree(folder)
-    start_cluster(operator, 2, is_written=False)
+    start_cluster(operator, 2)
     operator.run("Bootstrap a cluster", 2)
     operator.shell("on $node tar -C / -x < backups.tar", node=node)
     operator.run("Restore a cluster", 1, node=node)
@@ -111,6 +117,18 @@ def restore_keyspace(operator: Operator, node: int) -> None:
     operator.writer.acknowledged.update({"orders": saved.copy(), "orders-restored": saved})
 
 
+def restore_topic(operator: Operator, node: int) -> None:
+    """Its producer and its consumer go on, and the group keeps an offset that the partition loses."""
+    before = operator.writer.ledger()[PARTITION]
+    operator.run("Take a backup", node=node)
+    operator.verify()
+    later = operator.writer.ledger()[PARTITION]
+    operator.run("Restore a keyspace", 2, node=node, name=TOPIC)
+    saved = read(operator, node, PARTITION)
+    assert before <= saved and later - saved
+    operator.writer.acknowledged[PARTITION] = saved
+
+
 def import_snapshot(operator: Operator, node: int) -> None:
     before = operator.writer.ledger()["default"]
     operator.run("Import from etcd", node=node, name="imported", etcd=f"{operator.host[node]}:2379")
@@ -130,5 +148,5 @@ DRILLS = [
     Drill(grown, (recover_then_wipe,), (3,)),
     Drill(founded, (recover_then_fence,), (1,)),
     Drill(founded, (recover_then_grow,), (3,)),
-    Drill(founded, (restore_keyspace, import_snapshot, replace_replica, restore_cluster), (2,)),
+    Drill(founded, (restore_keyspace, restore_topic, import_snapshot, replace_replica, restore_cluster), (2,)),
 ]

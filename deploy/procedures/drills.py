@@ -5,11 +5,12 @@ from pathlib import Path
 from typing import NamedTuple
 
 from operator_shell import Operator, wait_for
+from records import PARTITION, create_topic
 
 NODES = (1, 2, 3)
 
 
-def start_cluster(operator: Operator, count: int, unplugged: int | None = None, is_written: bool = True) -> None:
+def start_cluster(operator: Operator, count: int, unplugged: int | None = None) -> None:
     operator.host = {node: operator.machines.new() for node in NODES[:count]}
     operator.last_id = count
     if unplugged:
@@ -19,8 +20,12 @@ def start_cluster(operator: Operator, count: int, unplugged: int | None = None, 
         for file in Path("certs").glob(f"node-{node}.*"):
             file.unlink()
     operator.run("Bootstrap a cluster")
-    if is_written:
-        operator.writer.acknowledged["default"] = set()
+
+
+def start_clients(operator: Operator) -> None:
+    operator.run("Bootstrap a cluster", 2)
+    wait_for("the topic", lambda: create_topic(operator.host[min(operator.host)]))
+    operator.writer.acknowledged = {"default": set(), PARTITION: set()}
 
 
 def create(operator: Operator, node: int, name: str, nodes: list[int]) -> None:
@@ -31,14 +36,14 @@ def create(operator: Operator, node: int, name: str, nodes: list[int]) -> None:
 def founded(operator: Operator) -> None:
     """Three nodes whose files list all three; a keyspace on every node, and one on named nodes."""
     start_cluster(operator, 3)
-    operator.run("Bootstrap a cluster", 2)
+    start_clients(operator)
     create(operator, 1, "orders", list(NODES))
 
 
 def grown(operator: Operator) -> None:
     """The same from one node, whose file still lists only itself."""
     start_cluster(operator, 1)
-    operator.run("Bootstrap a cluster", 2)
+    start_clients(operator)
     operator.verify()
     grow(operator, 1)
     grow(operator, 1)
@@ -140,10 +145,11 @@ def place_keyspaces(operator: Operator, node: int) -> None:
 
 def restore_all(operator: Operator, node: int) -> None:
     """Writes after the backup must be found missing, which also shows that a loss would be noticed."""
-    before = operator.writer.ledger()
+    before, committed = operator.writer.ledger(), operator.writer.consumer.committed
     operator.run("Back up and restore the cluster", 1)
     operator.verify()
     after = operator.writer.ledger()
+    operator.writer.consumer.floor = committed
     operator.run("Back up and restore the cluster", 2)
     assert operator.lost(node, after) > 0
     operator.writer.acknowledged = before
@@ -232,7 +238,11 @@ def found_without(operator: Operator, node: int) -> None:
     start_cluster(operator, 3, unplugged=node)
     operator.machines.destroy(operator.host[node])
     operator.run("Nodes that wait for others", node=node)
-    operator.run("Bootstrap a cluster", 2)
+    start_clients(operator)
+    operator.verify_health()
+    operator.shell("rm certs/node-$new.*", new=node)
+    operator.run("Grow", other=min(operator.host), new=node, machine=operator.machines.new())
+    operator.verify_health()
 
 
 Step = Callable[[Operator, int], None]

@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 
 from document import Block, Document
 from machines import Machines
+from records import PARTITION
 from writer import Ledger, Writer, keys
 
 HOME = Path("/run/operator")
@@ -99,7 +100,7 @@ class Operator:
         return count
 
     def verify(self) -> None:
-        """Every keyspace takes writes, and every member reads all that were acknowledged."""
+        """Every keyspace takes writes, every member reads all acknowledged ones, and the consumer skips none."""
         for keyspace, written in self.writer.acknowledged.items():
             wanted = len(written) + WRITES_PER_STEP
             wait_for(f"a write to {keyspace}", lambda: len(written) >= wanted)
@@ -107,6 +108,10 @@ class Operator:
         for node in self.host:
             lost = self.lost(node, ledger)
             assert lost == 0, f"node {node} lacks {lost} acknowledged writes"
+        consumer = self.writer.consumer
+        wait_for("the consumer's last record", lambda: ledger.get(PARTITION, set()) <= consumer.seen)
+        assert not consumer.faults, consumer.faults
+        consumer.floor = None
 
     def verify_health(self) -> None:
         """The same; and the cluster has exactly these members, at these addresses, with all their replicas."""

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""What backups cost: how long writers of many partitions wait, and how much is copied after few new records."""
+"""The cost of backups: how long writers of many partitions wait, and how much is copied after few new records."""
 
 from __future__ import annotations
 
@@ -86,9 +86,13 @@ def check_increment(cluster: Cluster, mebibytes: int) -> None:
 def check(options: argparse.Namespace, scratch: Path) -> None:
     use_python_clients()
     with Cluster(options.binary, scratch, base_port=options.base_port) as cluster:
-        check_pause(cluster, 100 if options.small else 1_000)
-        check_increment(cluster, 200 if options.small else 5 << 10)
+        if options.part != "increment":
+            check_pause(cluster, 100 if options.small else 1_000)
+        if options.part != "pause":
+            check_increment(cluster, 200 if options.small else 5 << 10)
 
 
 if __name__ == "__main__":
-    run(flags(__doc__).parse_args(), check)
+    parser = flags(__doc__)
+    parser.add_argument("part", nargs="?", choices=["pause", "increment"], help="only this check")
+    run(parser.parse_args(), check)

@@ -119,9 +119,9 @@ class Reader:
 
 
 class Connection:
-    def __init__(self, address: str) -> None:
+    def __init__(self, address: str, timeout_s: float | None = None) -> None:
         host, _, port = address.rpartition(":")
-        self.socket = socket.create_connection((host, int(port)))
+        self.socket = socket.create_connection((host, int(port)), timeout_s)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.incoming = self.socket.makefile("rb")
 
@@ -149,7 +149,7 @@ class Client:
 
     def call(self, address: str, api: int, version: int, body: bytes, timeout_s: float = 30) -> Reader:
         # A connection that fails is not put back.
-        connection = self.connections.pop(address, None) or Connection(address)
+        connection = self.connections.pop(address, None) or Connection(address, timeout_s)
         connection.socket.settimeout(timeout_s)
         connection.send(api, version, body)
         response = connection.receive()
@@ -180,9 +180,9 @@ class Client:
     def brokers(self) -> dict[int, str]:
         return brokers_of(self.call(self.bootstrap, 3, 4, array([]) + b"\0"))
 
-    def leaders(self, topic: str) -> dict[int, str]:
+    def leaders(self, topic: str, creates: bool = False) -> dict[int, str]:
         """Asks for the address of each partition's leader. Partitions without one are left out."""
-        response = self.call(self.bootstrap, 3, 4, array([string(topic)]) + b"\0")
+        response = self.call(self.bootstrap, 3, 4, array([string(topic)]) + pack("b", creates))
         brokers = brokers_of(response)
         response.string()
         response.take("iih")
