@@ -49,6 +49,7 @@ ELSEWHERE = {
 # Sections that explain, and have no commands of their own.
 PROSE = {
     "Backups, restores and imports",
+    "An interrupted restore",
     "After a restore",
     "A damaged single replica",
     "A dead node and a damaged replica",

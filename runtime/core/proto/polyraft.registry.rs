@@ -801,6 +801,9 @@ pub struct OpenRestore {
     pub earlier_voters: ::prost::alloc::vec::Vec<u64>,
     #[prost(uint32, tag = "2")]
     pub earlier_quorum: u32,
+    /// that run and are to vote
+    #[prost(bool, tag = "3")]
+    pub has_two_nodes: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Topic {
@@ -921,6 +924,8 @@ pub mod change_layout {
         RemoveNode = 10,
         /// groups; from cluster version 13 on
         EndRestore = 11,
+        /// likewise
+        ForgetRestore = 12,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -941,6 +946,7 @@ pub mod change_layout {
                 Self::Cancel => "KIND_CANCEL",
                 Self::RemoveNode => "KIND_REMOVE_NODE",
                 Self::EndRestore => "KIND_END_RESTORE",
+                Self::ForgetRestore => "KIND_FORGET_RESTORE",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -958,6 +964,7 @@ pub mod change_layout {
                 "KIND_CANCEL" => Some(Self::Cancel),
                 "KIND_REMOVE_NODE" => Some(Self::RemoveNode),
                 "KIND_END_RESTORE" => Some(Self::EndRestore),
+                "KIND_FORGET_RESTORE" => Some(Self::ForgetRestore),
                 _ => None,
             }
         }

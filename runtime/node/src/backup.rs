@@ -59,7 +59,7 @@ pub struct BackupOptions {
     /// At least [`RATE_MIN`]; default 32 MiB. What the groups write meanwhile is read without a limit.
     pub bytes_per_second: u64,
     /// After a complete backup of all groups, keep this many such backups and delete older ones, but for the last one before each
-    /// recovery and the last of one moment. Default: delete nothing.
+    /// recovery or restore, and the last of one moment. Default: delete nothing.
     pub keep: Option<std::num::NonZeroUsize>,
     /// Is told how far it is.
     pub progress: ProgressHook,
@@ -92,7 +92,7 @@ pub struct RestoreOptions {
     /// Make every check, and say what would be done, but change nothing.
     pub dry_run: bool,
     /// By kind, [settings](crate::TopicConfig::settings) that restored topics get before they serve. Below cluster version 13, a
-    /// topic that exists does not get them.
+    /// topic that exists does not get them. Where it has a greater number, it keeps that.
     pub settings: BTreeMap<String, BTreeMap<String, String>>,
     /// Is told how far it is.
     pub progress: ProgressHook,

@@ -337,16 +337,19 @@ async fn a_repeated_replacement_keeps_new_writes_and_only_the_next_deletes_them(
     let (cluster, dir) = (start(3).await, tempfile::tempdir().unwrap());
     let (node, replacing) = (cluster.node(1), restoring(|it| it.replace = true));
     write(node, "jobs", "a").await;
+    write(node, "other", "a").await;
     node.backup(&dir, BackupOptions::default()).await.unwrap();
     write(node, "jobs", "b").await;
     interrupt(node, dir.path(), replacing.clone(), "replicating").await;
+    node.restore(&dir, restoring(|it| it.groups = vec!["other".into()])).await.unwrap();
     write(node, "jobs", "c").await;
     let resumed = cluster.node(2).restore(&dir, replacing.clone()).await.unwrap();
     assert!(
-        resumed.skipped == ["jobs"] && resumed.warnings[0].contains("interrupted"),
+        resumed.skipped == ["jobs", "other"] && resumed.warnings[0].contains("interrupted"),
         "{resumed:?}"
     );
     assert_eq!(read(node, "jobs").await, "ac");
+    interrupt(node, dir.path(), replacing.clone(), "emptying").await;
     node.restore(&dir, replacing).await.unwrap();
     assert_eq!(read(node, "jobs").await, "a");
     cluster.stop().await;
@@ -393,5 +396,67 @@ async fn a_topic_returns_right_after_its_deletion_and_newer_partitions_are_not_e
     let refused = refusal(node, dir.path(), one).await;
     assert!(refused.contains("another topic has this name"), "{refused}");
     assert_eq!(partition.read("").await.unwrap(), "new");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_topic_is_restored_whole_and_the_backup_before_a_restore_is_kept() {
+    let (cluster, dir) = (start(1).await, tempfile::tempdir().unwrap());
+    let node = cluster.node(1);
+    let topic =
+        node.create_topic(TopicSpec::new("t", "log").partitions(2).voters(1)).await.unwrap();
+    node.partition(&topic, 1).unwrap().propose("a").await.unwrap();
+    let whole = node.backup(&dir, BackupOptions::default()).await.unwrap();
+    let mut one = BackupOptions::default();
+    one.groups = vec!["t/0".into()];
+    let partial = node.backup(&dir, one).await.unwrap();
+    let holding = |name: &str, until: &str| {
+        restoring(|it| {
+            (it.groups, it.replace) = (vec![name.into()], true);
+            it.settings.insert("log".into(), [("until".into(), until.into())].into());
+        })
+    };
+    let refused = refusal(node, &partial.dir, holding("t", "30")).await;
+    assert!(refused.contains("it lacks \"t/1\""), "{refused}");
+    assert_eq!(node.restore(&dir, holding("t", "30")).await.unwrap().backup.dir, whole.dir);
+    node.restore(&dir, holding("t/1", "4")).await.unwrap();
+    let registry = node.read_metadata().await.unwrap();
+    assert_eq!(registry.topic("t").unwrap().config().settings["until"], "30");
+
+    let mut pruning = BackupOptions::default();
+    pruning.keep = 1.try_into().ok();
+    let next = node.backup(&dir, pruning.clone()).await.unwrap();
+    node.backup(&dir, pruning).await.unwrap();
+    assert!(whole.dir.exists() && !next.dir.exists());
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_filled_group_is_not_emptied_again_for_the_death_of_the_node_that_received_it() {
+    let (cluster, dir) = (start(5).await, tempfile::tempdir().unwrap());
+    let (node, replacing) = (cluster.node(1), restoring(|it| it.replace = true));
+    write(node, "jobs", "a").await;
+    let id = group(node, "jobs").await.id();
+    node.backup(&dir, BackupOptions::default()).await.unwrap();
+    let lost_links = |node: &Node| node.links().iter().filter(|it| !it.connected).count();
+    // So the group is never settled.
+    cluster.node(5).stop().await;
+    wait_until(DEADLINE, "a lost link", || lost_links(node) == 1).await;
+    interrupt(node, dir.path(), replacing.clone(), "replicating").await;
+    let has_grown = |at| {
+        cluster.node(at).status().groups.iter().any(|it| {
+            it.group == id
+                && it.configuration.voters.len() == 3
+                && it.configuration.voters_outgoing.is_empty()
+        })
+    };
+    wait_until(DEADLINE, "three voters", || (1..=4).all(has_grown)).await;
+    write(node, "jobs", "b").await;
+    let seed = node.metadata().restored_from(id).1.expect("it is not settled").node.get();
+    cluster.node(seed).stop().await;
+    let other = cluster.node(seed % 4 + 1);
+    wait_until(DEADLINE, "another lost link", || lost_links(other) == 2).await;
+    assert_eq!(other.restore(&dir, replacing).await.unwrap().skipped, ["jobs"]);
+    assert_eq!(read(other, "jobs").await, "ab");
     cluster.stop().await;
 }

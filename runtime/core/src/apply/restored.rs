@@ -28,6 +28,11 @@ fn ahead(number: u64, clock: u64, skipped: u64) -> u64 {
 }
 
 impl Jump {
+    /// Whether a group has jumped, if it had `term` at `time_ms` and has a `later` one now.
+    pub fn is_between((term, time_ms): (u64, u64), later: u64) -> bool {
+        later >= ahead(term, time_ms, TERMS_SKIPPED).min(term.saturating_add(TERMS_SKIPPED))
+    }
+
     /// For a state as of the entry `from`, whose group has reached `term`. Unless `command` is empty, the machine applies it first.
     pub fn new(
         (from, term): (LogIndex, Term),

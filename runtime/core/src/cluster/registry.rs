@@ -372,7 +372,9 @@ impl Command {
             Self::Layout(command)
                 if matches!(
                     **command,
-                    LayoutCommand::RemoveNode(_) | LayoutCommand::EndRestore(_)
+                    LayoutCommand::RemoveNode(_)
+                        | LayoutCommand::EndRestore(_)
+                        | LayoutCommand::ForgetRestore(_)
                 ) =>
             {
                 WITH_MOMENTS

@@ -7,13 +7,14 @@
 //! Promise: no group serves its new state while another still serves its old one. The repetition of an
 //! interrupted call keeps the writes to the groups that were filled.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use polyraft_actors::control::maintenance::{Refused, Unavailable, retried};
 use polyraft_core::mutation::Mutation;
 use polyraft_core::ports::Chunk;
+use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::files::blocking;
@@ -31,14 +32,14 @@ const STALL_MAX: Duration = Duration::from_secs(60);
 /// Between two checks meanwhile.
 const POLL: Duration = Duration::from_millis(250);
 
-const RESUMED: &str = "this continues an interrupted restore, and the groups that it had filled keep their new writes. \
+const RESUMED: &str = "this continues an interrupted restore, and the groups that serve this backup keep their new writes. \
     To delete those too, restore once more";
 
 /// One group on its way back.
 pub(super) struct Job {
     pub restoration: Arc<Restoration>,
     pub bytes: u64,
-    /// Whether all of its topic that the backup has is restored, with the first partition.
+    /// Whether all of its topic is restored but what the caller does without, and the first partition in any case.
     pub is_of_whole_topic: bool,
     /// Its snapshot. It blocks.
     pub chunks: Box<dyn Iterator<Item = Result<Chunk, BackupError>> + Send>,
@@ -54,6 +55,15 @@ pub(super) struct Filled {
     pub warnings: Vec<String>,
 }
 
+#[derive(Default)]
+struct Plan {
+    /// The outcome in advance.
+    filled: Filled,
+    due: Vec<Job>,
+    /// The ids of those of them that an earlier call has restored from the same backup.
+    restored_before: Vec<u64>,
+}
+
 pub(super) async fn fill(
     cluster: &impl Cluster,
     jobs: Vec<Job>,
@@ -62,10 +72,12 @@ pub(super) async fn fill(
     let RestoreOptions { replace, progress, .. } = options;
     let all = Vec::from_iter(jobs.iter().map(|job| job.restoration.clone()));
     let largest_mib = jobs.iter().map(|job| job.bytes >> 20).max().unwrap_or(0);
-    let (mut filled, due) = check(cluster, jobs, options).await?;
+    let Plan { mut filled, due, restored_before } = check(cluster, jobs, options).await?;
     if options.dry_run {
         return Ok(filled);
     }
+    // In one step, before any is emptied: a repetition must not take them for this call's work.
+    report(cluster, Request::Forget, &restored_before).await?;
     // A first partition makes way for the others of its topic.
     let (first, others) = due.into_iter().partition(|it| it.restoration.index() == Some(0));
     let mut batches: Vec<Vec<Job>> = vec![first, others];
@@ -89,12 +101,23 @@ pub(super) async fn fill(
     Ok(filled)
 }
 
-/// The outcome in advance, and the jobs that are due. Changes nothing.
+async fn report(
+    cluster: &impl Cluster,
+    request: Request,
+    groups: &[u64],
+) -> Result<(), BackupError> {
+    if !groups.is_empty() {
+        transfer::insist(cluster, request, transfer::json(&groups)).await?;
+    }
+    Ok(())
+}
+
+/// Changes nothing.
 async fn check(
     cluster: &impl Cluster,
     jobs: Vec<Job>,
     options: &RestoreOptions,
-) -> Result<(Filled, Vec<Job>), BackupError> {
+) -> Result<Plan, BackupError> {
     let meter = Meter::new("checking", jobs.len(), u64::MAX, &options.progress);
     let looked = each(jobs, ASKED_AT_ONCE, |job| {
         let (cluster, meter) = (cluster.clone(), meter.clone());
@@ -112,15 +135,17 @@ async fn check(
     let mut looked = looked.await?;
     // A group that exists and is empty would serve that.
     looked.sort_by_cached_key(|(target, title, _)| (target.holds != Holds::Nothing, title.clone()));
-    let (mut filled, mut due) = (Filled::default(), Vec::new());
+    let Plan { mut filled, mut due, mut restored_before } = Plan::default();
     let (mut first_obstacle, mut warnings) = (None, BTreeSet::new());
-    // All groups are emptied before the first is filled, so a call that has left one untouched has filled none.
-    let resumes = looked.iter().all(|(target, ..)| target.unfinished.is_some())
+    let resumes = looked.iter().any(|(target, ..)| target.is_unfinished)
         && !Mutation::RestoreBegunAnew.is_on();
-    for (Target { holds, mut obstacle, warning, replaces_topic, .. }, title, job) in looked {
-        if (resumes || !options.replace) && matches!(holds, Holds::Copying | Holds::Restored) {
-            filled.skipped.push(title);
-            continue;
+    for (Target { holds, mut obstacle, warning, replaces_topic, group, .. }, title, job) in looked {
+        if matches!(holds, Holds::Copying | Holds::Restored) {
+            if resumes || !options.replace {
+                filled.skipped.push(title);
+                continue;
+            }
+            restored_before.extend(group);
         }
         let other_topic = job.restoration.topic().filter(|_| replaces_topic);
         if replaces_topic && !job.is_of_whole_topic {
@@ -142,7 +167,7 @@ async fn check(
         warnings.insert(RESUMED.to_owned());
     }
     filled.warnings.extend(warnings);
-    first_obstacle.map_or(Ok((filled, due)), |why| Err(Refused(why).into()))
+    first_obstacle.map_or(Ok(Plan { filled, due, restored_before }), |why| Err(Refused(why).into()))
 }
 
 async fn begin(
@@ -163,23 +188,38 @@ async fn send_all(
     meter: &Meter,
 ) -> Result<(), BackupError> {
     meter.restart("deleting earlier replicas", begun.len());
-    let all = Vec::from_iter(begun.iter().map(|(job, _)| job.restoration.clone()));
-    each(all, ASKED_AT_ONCE, |it| await_deletion(cluster.clone(), it, meter.clone())).await?;
+    let begun = each(begun, ASKED_AT_ONCE, |it| await_deletion(cluster.clone(), it, meter.clone())).await?;
     meter.restart("restoring", begun.len());
-    each(begun, AT_ONCE, |(job, upload)| send(cluster.clone(), job, upload, meter.clone()))
-        .await
-        .map(drop)
+    // A node that fails gets no further group, and the others get theirs.
+    let failures = Arc::new(Mutex::new(BTreeMap::new()));
+    let sends = each(begun, AT_ONCE, |(job, upload)| {
+        let (node, failures) = (upload.seed.node, failures.clone());
+        let sent = send(cluster.clone(), job, upload, meter.clone());
+        async move {
+            if failures.lock().await.contains_key(&node) {
+                return Ok(());
+            }
+            match sent.await {
+                Err(BackupError::Cluster(error)) => drop(failures.lock().await.insert(node, error)),
+                outcome => outcome?,
+            }
+            Ok::<_, BackupError>(())
+        }
+    });
+    sends.await?;
+    failures.lock().await.pop_first().map_or(Ok(()), |(_, error)| Err(error.into()))
 }
 
 async fn await_deletion(
     cluster: impl Cluster,
-    restoration: Arc<Restoration>,
+    (job, mut upload): (Job, Upload),
     meter: Meter,
-) -> Result<(), BackupError> {
+) -> Result<(Job, Upload), BackupError> {
+    let restoration = job.restoration.clone();
     let is_deleted = || async {
         meter.add(0, 0);
-        match transfer::look(&cluster, &restoration).await.map(|it| it.undeleted) {
-            Ok(Some(node)) => {
+        match transfer::look(&cluster, &restoration).await {
+            Ok(Target { undeleted: Some(node), .. }) => {
                 Err(Unavailable(format!("node {node} has not deleted its earlier replica yet")))
             }
             // An error of the question itself has had its retries.
@@ -187,9 +227,11 @@ async fn await_deletion(
         }
     };
     let deleted = retried(DELETION_MAX, is_deleted).await.and_then(|answer| answer);
-    deleted.map_err(|it| it.about(format_args!("{:?}", restoration.title())))?;
+    let target = deleted.map_err(|it| it.about(format_args!("{:?}", restoration.title())))?;
+    // A node of release 0.1.2 names neither the group nor what is undeleted.
+    upload.is_cleared = target.group.is_some();
     meter.add(1, 0);
-    Ok(())
+    Ok((job, upload))
 }
 
 async fn send(
@@ -219,17 +261,19 @@ async fn replicated(
 ) -> Result<Vec<String>, BackupError> {
     let (meter, mut until) =
         (Meter::new("replicating", left.len(), u64::MAX, progress), Instant::now() + patience);
-    let mut unfinished = Vec::new();
-    while let Some(restoration) = left.last().filter(|_| Instant::now() < until) {
+    let (mut unfinished, mut copying) = (Vec::new(), Vec::new());
+    while let Some(restoration) = left.last() {
+meter.add(0, 0);
         let target = transfer::look(cluster, restoration).await?;
         match target.holds {
             Holds::Restored => {
                 left.pop();
-                unfinished.extend(target.unfinished);
+                unfinished.extend(target.group.filter(|_| target.is_unfinished));
                 meter.add(1, 0);
                 until = Instant::now() + patience;
             }
-            Holds::Copying => sleep(POLL).await,
+            Holds::Copying if copying.is_empty() && Instant::now() < until => sleep(POLL).await,
+Holds::Copying => copying.extend(left.pop().map(|it| it.title())),
             // Its replica may not be on the disk yet.
             Holds::Nothing if Instant::now() + 8 * POLL < until => sleep(POLL).await,
             Holds::Absent | Holds::Nothing | Holds::Data => {
@@ -241,8 +285,8 @@ async fn replicated(
             }
         }
     }
-    if left.is_empty() && !unfinished.is_empty() {
-        transfer::insist(cluster, Request::Finish, transfer::json(&unfinished)).await?;
+    if copying.is_empty() {
+        report(cluster, Request::Finish, &unfinished).await?;
     }
-    Ok(left.iter().map(|it| it.title()).collect())
+    Ok(copying)
 }

@@ -64,7 +64,7 @@ pub(super) fn read(dir: PathBuf) -> Result<Backup, BackupError> {
 }
 
 /// The backup in `dir`; or of those below it, the newest that is `wanted`, else the newest. A damaged one is never passed over.
-pub(super) fn find(dir: &Path, wanted: impl Fn(&Manifest) -> bool) -> Result<Backup, BackupError> {
+pub(super) fn find(dir: &Path, wanted: impl Fn(&Backup) -> bool) -> Result<Backup, BackupError> {
     let below = backups(dir)?;
     if [manifest::FILE, REGISTRY_FILE, PROGRESS_FILE].iter().any(|file| dir.join(file).exists()) {
         return read(dir.into());
@@ -72,7 +72,7 @@ pub(super) fn find(dir: &Path, wanted: impl Fn(&Manifest) -> bool) -> Result<Bac
     let mut newest = None;
     for backup in below.into_iter().map(read) {
         match backup? {
-            backup if wanted(&backup.manifest) => return Ok(backup),
+            backup if wanted(&backup) => return Ok(backup),
             other => newest = newest.or(Some(other)),
         }
     }

@@ -6,13 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-use polyraft_core::cluster::registry::GroupRecord;
-use polyraft_core::ids::NodeId;
+use polyraft_core::cluster::registry::{GroupRecord, Registry};
+use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::mutation::Mutation;
+use polyraft_core::ports::Jump;
 
 use super::files::{self, failed};
 use super::folder::{self, unfit};
-use super::{Backup, BackupError, Manifest, SavedGroup};
+use super::{Backup, BackupError, Manifest, SavedGroup, is_named};
 
 const UNREADABLE: &str =
     "it cannot be read, so it may have what no other has; verify or delete it yourself";
@@ -21,19 +22,32 @@ const UNREADABLE: &str =
 /// taken without a quorum: its replicas may have been away for long.
 pub(super) fn choose(dir: &Path, asked: &[String]) -> Result<Backup, BackupError> {
     let is_asked = |it: &SavedGroup| asked.is_empty() || asked.iter().any(|name| it.is_named(name));
-    let has_all = |it: &Manifest| match asked {
-        [] => it.is_of_all_groups,
-        _ => asked.iter().all(|name| it.groups.iter().any(|it| it.is_named(name))),
+    // An unreadable registry is reported once the backup is chosen.
+    let has_whole_topics = |it: &Backup| {
+        let registry = files::read_registry(it).unwrap_or_default();
+        let left_out = left_out_partitions(&it.manifest, &registry);
+        !left_out.iter().any(|title| asked.iter().any(|name| is_named(name, (0, "", title))))
+    };
+    let has_all = |it: &Backup| match asked {
+        [] => it.manifest.is_of_all_groups,
+        _ => {
+            asked.iter().all(|name| it.manifest.groups.iter().any(|it| it.is_named(name)))
+                && has_whole_topics(it)
+        }
     };
     let is_confirmed = |it: &Manifest| it.groups.iter().all(|it| it.is_confirmed || !is_asked(it));
-    let newest = folder::find(dir, has_all)?;
+    let mut newest = folder::find(dir, has_all)?;
+    if !newest.manifest.missing.is_empty() {
+        let complete = folder::find(dir, |it| it.manifest.is_complete()).ok().filter(|it| it.manifest.is_complete());
+        newest.notes.extend(complete.map(|it| format!("the last complete backup is {}", it.dir.display())));
+    }
     if is_confirmed(&newest.manifest) || newest.dir == dir {
         return Ok(newest);
     }
     let mut best = newest.clone();
     for older in folder::backups(dir)?.into_iter().filter(|it| *it < newest.dir) {
         let older = folder::read(older)?;
-        if !has_all(&older.manifest) {
+        if !has_all(&older) {
             continue;
         }
         let is_last = is_confirmed(&older.manifest);
@@ -61,6 +75,19 @@ pub(super) fn choose(dir: &Path, asked: &[String]) -> Result<Backup, BackupError
     Ok(best)
 }
 
+/// The titles of the partitions that a backup was not asked for, although it has others of their topics.
+pub(super) fn left_out_partitions(manifest: &Manifest, registry: &Registry) -> Vec<String> {
+    let saved = manifest.groups.iter().map(|it| &it.title);
+    let asked = BTreeSet::from_iter(saved.chain(manifest.missing.iter().map(|it| &it.title)));
+    let topics =
+        manifest.groups.iter().filter_map(|it| registry.partition_of(GroupId::new(it.group)));
+    let topics = BTreeMap::from_iter(topics.map(|(topic, _)| (topic.name(), topic.partitions())));
+    let titles = topics
+        .into_iter()
+        .flat_map(|(name, count)| (0..count).map(move |at| format!("{name}/{at}")));
+    titles.filter(|title| !manifest.is_of_all_groups && !asked.contains(title)).collect()
+}
+
 /// The title of a group of which `one` has more than `other`. Indexes rise also through restores and recoveries.
 fn ahead_in(
     one: &Backup,
@@ -79,8 +106,10 @@ struct Walk {
     given_up: Option<BTreeSet<(NodeId, u64)>>,
     /// The data directories of that backup's nodes. A new cluster has none of the old one's.
     directories: BTreeSet<u64>,
-    /// The names of its groups.
-    names: BTreeSet<String>,
+    /// The ids of its groups.
+    ids: BTreeSet<u64>,
+    /// Their terms, by name.
+    terms: BTreeMap<String, u64>,
     has_moment: bool,
 }
 
@@ -93,27 +122,38 @@ impl Walk {
             BTreeSet::from_iter(registry.nodes().values().map(|it| it.data).filter(|it| *it != 0));
         let is_of_earlier_cluster =
             !directories.is_empty() && self.directories.is_disjoint(&directories);
-        let went_with_its_nodes = |it: &GroupRecord| {
+        let went_with_its_nodes = |(id, it): (&GroupId, &GroupRecord)| {
             !it.is_removed
                 && !it.replicas.is_empty()
-                && !self.names.contains(&it.name)
+                && !self.ids.contains(&id.get())
                 && it.replicas.values().all(|replica| !self.directories.contains(&replica.data))
         };
-        let has_lost_group = registry.groups().values().any(went_with_its_nodes);
+        let has_lost_group = registry.groups().iter().any(went_with_its_nodes);
+        let was_reset = |it: &SavedGroup| {
+            self.terms
+                .get(&it.name)
+                .is_some_and(|later| Jump::is_between((it.term, backup.manifest.began_ms), *later))
+        };
+        let has_reset_group = backup.manifest.groups.iter().any(was_reset);
         let is_before_loss = self.given_up.as_ref().is_some_and(|later| {
-            is_of_earlier_cluster || has_lost_group || !later.is_subset(&given_up)
+            is_of_earlier_cluster
+                || has_lost_group
+                || has_reset_group
+                || !later.is_subset(&given_up)
         });
         let is_moment = backup.manifest.is_complete() && backup.manifest.is_of_one_moment();
         let is_last_moment = is_moment && !self.has_moment && self.given_up.is_some();
         if backup.manifest.is_complete() {
             self.given_up = Some(given_up);
             self.directories = directories;
-            self.names = backup.manifest.groups.iter().map(|it| it.name.clone()).collect();
+            self.ids = backup.manifest.groups.iter().map(|it| it.group).collect();
+            self.terms =
+                backup.manifest.groups.iter().map(|it| (it.name.clone(), it.term)).collect();
             self.has_moment |= is_moment;
         }
         match is_before_loss && !Mutation::PrunedAfterLoss.is_on() {
             true => Some(
-                "it may have what was lost with nodes since; delete it yourself once that is not needed",
+                "it may have what was lost since, with nodes or by a restore; delete it yourself once that is not needed",
             ),
             false => is_last_moment.then_some("no later backup is of one moment"),
         }

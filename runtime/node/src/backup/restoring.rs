@@ -46,7 +46,8 @@ pub async fn restore(
     });
     let (registry, backup) = found.await?;
     let (catalogue, _) = transfer::catalogue(cluster).await?;
-    let groups = select(&backup, &catalogue.cluster, &options)?;
+    let left_out = history::left_out_partitions(&backup.manifest, &registry);
+    let groups = select(&backup, &left_out, &catalogue.cluster, &options)?;
     let restorations = described(&groups, &registry, &options)?;
     let meter = Meter::new("verifying", groups.len(), u64::MAX, &options.progress);
     let checks = each(groups.clone(), AT_ONCE, |group| {
@@ -69,7 +70,8 @@ pub async fn restore(
         BTreeSet::from_iter(restorations.iter().filter(|it| it.index() == Some(0)).map(topic_of));
     let job = |(group, restoration): (SavedGroup, Restoration)| Job {
         is_of_whole_topic: with_first.contains(&topic_of(&restoration))
-            && (options.groups.is_empty() || is_topic_named(&group, &options)),
+            && (options.groups.is_empty() && left_out.is_empty()
+                || is_topic_named(&group, &options)),
         restoration: Arc::new(restoration),
         bytes: group.total_bytes(),
         chunks: Box::new(group_files::snapshot(backup.dir.clone(), group)),
@@ -171,6 +173,7 @@ fn first_entry() -> Chunk {
 
 fn select(
     backup: &Backup,
+    left_out: &[String],
     cluster: &str,
     options: &RestoreOptions,
 ) -> Result<Vec<SavedGroup>, BackupError> {
@@ -183,13 +186,13 @@ fn select(
     let is_asked = |group: (u64, &str, &str)| {
         options.groups.is_empty() || options.groups.iter().any(|asked| is_named(asked, group))
     };
-    let lacking: Vec<_> = missing
-        .iter()
-        .filter(|it| is_asked((0, "", &it.title)))
-        .map(|it| it.title.clone())
-        .collect();
+    // Without names, the caller means what the backup was asked for.
+    let left_out = left_out.iter().filter(|_| !options.groups.is_empty());
+    let lacking = missing.iter().map(|it| &it.title).chain(left_out);
+    let lacking = Vec::from_iter(lacking.filter(|title| is_asked((0, "", title))).cloned());
     if !lacking.is_empty() && !options.accept_missing {
-        return unfit(format!("this backup is incomplete: it lacks {}", listed(&lacking)));
+        let notes = String::from_iter(backup.notes.iter().map(|note| format!("; {note}")));
+return unfit(format!("this backup is incomplete: it lacks {}{notes}", listed(&lacking)));
     }
     let is_unknown = |asked: &&String| !groups.iter().any(|it| it.is_named(asked));
     if let Some(unknown) = options.groups.iter().find(is_unknown) {

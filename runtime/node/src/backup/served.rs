@@ -2,6 +2,7 @@
 //!
 //! Not here: what a restore finds and changes (`targets`).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,14 +14,16 @@ use polyraft_actors::control::{registry_client, survey};
 use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_core::cluster::cluster_version::WITH_BACKUPS;
 use polyraft_core::cluster::reconciler::LAG_MAX;
-use polyraft_core::cluster::registry::{Command, REGISTRY_GROUP, Restoration, codec};
+use polyraft_core::cluster::registry::{
+    Command, LayoutCommand, REGISTRY_GROUP, Restoration, codec,
+};
 use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::maintenance::proto::call::Kind;
 use polyraft_core::maintenance::proto::{
     KnownFile, OpenBackup, OpenPass, PassEnd, ReadBackup, Version, WriteRestore,
 };
 
-use super::targets::{begin, finish, look};
+use super::targets::{begin, look};
 use super::transfer::{
     Catalogue, Cluster, Moment, Opened, Pass, PassKind, Request, json, label, parsed,
 };
@@ -69,7 +72,8 @@ impl Cluster for Node {
                 it if label(it.name()) == named => Ok(json(&begin(parts, it, replaces).await?)),
                 _ => Err(Refused("the path names another group than the body".into())),
             },
-            Request::Finish => finish(parts, parsed(&body)?).await.map(|()| Bytes::new()),
+            Request::Finish => mark(parts, &body, LayoutCommand::EndRestore).await,
+            Request::Forget => mark(parts, &body, LayoutCommand::ForgetRestore).await,
             Request::Write { node, group, replica, offset } => {
                 let write = Kind::WriteRestore(WriteRestore { group, replica, offset, part: body });
                 call(parts, NodeId::new(node), write).await.map(|_| Bytes::new())
@@ -190,6 +194,17 @@ async fn note(parts: &Arc<NodeParts>, began_ms: u64) -> Outcome<()> {
         registry_client::insist(parts, Command::NoteBackup(began_ms)).await?;
     }
     Ok(())
+}
+
+/// Tells the registry a command about the groups in the `body`.
+async fn mark(
+    parts: &Arc<NodeParts>,
+    body: &[u8],
+    command: fn(BTreeSet<GroupId>) -> LayoutCommand,
+) -> Outcome<Bytes> {
+    let groups = parsed::<Vec<u64>>(body)?.into_iter().map(GroupId::new).collect();
+    registry_client::insist(parts, command(groups).into()).await?;
+    Ok(Bytes::new())
 }
 
 fn decoded(body: &[u8]) -> Outcome<Restoration> {

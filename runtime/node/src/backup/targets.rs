@@ -12,10 +12,10 @@ use polyraft_actors::control::{checked_change, metadata_calls, registry_client, 
 use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_core::cluster::cluster_version::{WITH_FILES, WITH_MOMENTS};
 use polyraft_core::cluster::registry::{
-    Command, LayoutCommand, OpenRestore, Refusal, Registry, RegistryError, Restoration,
-    RestoreNodes,
+    Command, OpenRestore, Refusal, Registry, RegistryError, Restoration, RestoreNodes,
 };
 use polyraft_core::cluster::{balancer, planner};
+use polyraft_core::entry::Member;
 use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::maintenance::proto::call::Kind;
 use polyraft_core::maintenance::survivors::Survivors;
@@ -54,13 +54,13 @@ pub(super) async fn look(
             }
             (None, None) => Default::default(),
         };
-    let down = restoration.awaits(&registry, &running);
+    let down = restoration.awaits(&registry);
     let nowhere = || "no node can take it: see their disks and `limits.groups_max`".to_owned();
     target.obstacle = (target.obstacle)
         .or(down.map(|node| format!("node {node} does not run. {ADVICE}")))
         .or(restoration.is_nowhere().then(nowhere));
     target.warning = warning(&registry, &restoration, &running);
-    Ok((target, restoration.noting(open)))
+    Ok((target, restoration.noting(&registry, open)))
 }
 
 /// The registry, once it can take a restore.
@@ -121,7 +121,9 @@ fn warning(
         ));
     }
     let down = registry.joined_members().find(|node| !running.contains(node))?;
-    Some(format!("node {down} does not run, and gets its replicas when it returns"))
+    Some(format!(
+        "node {down} does not run, and has no vote in the restored groups: let it catch up before another node stops"
+    ))
 }
 
 /// A group as far as its replicas answer, and the registry's note if it were restored now. `source` names the backup that is meant for it.
@@ -135,24 +137,19 @@ async fn of_group(
     let mut down = positions::nodes_of(parts, group);
     down.retain(|node| !is_connected(parts, *node));
     let (restored, seed) = registry.restored_from(group);
-    let seeded =
-        seed.map(|seed| replicas.0.get(&seed.node).filter(|it| it.replica == seed.replica.get()));
-    let is_unfilled = seeded == Some(None)
-        && replicas.0.is_empty()
+    let is_unfinished = registry.open_restore(group).is_some_and(|(of, _)| Some(of) == source);
+    let is_unfilled = replicas.0.is_empty()
         && seed.is_some_and(|it| !down.contains(&it.node) || !registry.has_directory(it.node));
     let given_up = down.iter().filter(|it| !registry.has_directory(**it));
     // Replicas on nodes that are down have no acknowledged write that a quorum lacks, and get none.
     let is_known = errors.len() <= given_up.count()
         || errors.len() <= down.len() && (is_unfilled || replicas.is_quorum(|_| true));
     let is_same = source == Some(restored);
-    let holds = match seeded {
+    let is_filled = is_same && seed.is_none_or(|seed| serves_backup(&replicas, seed));
+    let holds = match seed {
         _ if is_unfilled && is_known => Holds::Nothing,
-        Some(Some(seed)) if is_same && seed.fault.is_some() => Holds::Data,
-        Some(Some(_)) if is_same && has_all_but(&replicas, registry, group, &down) => {
-            Holds::Restored
-        }
-        Some(Some(_)) if is_same => Holds::Copying,
-        None if is_same => Holds::Restored,
+        Some(_) if is_filled && !has_all_but(&replicas, registry, group, &down) => Holds::Copying,
+        _ if is_filled => Holds::Restored,
         _ if replicas
             .0
             .values()
@@ -161,6 +158,8 @@ async fn of_group(
             Holds::Data
         }
         _ if replicas.0.values().all(|it| it.is_empty && it.applied == it.last) => Holds::Nothing,
+        // Their last entries would never be applied.
+        _ if !down.is_empty() && !replicas.is_quorum(|_| true) => Holds::Data,
         _ => return Err(Unavailable("its replicas are busy".into())),
     };
     let unknown = errors.first().filter(|_| !is_known).map(ToString::to_string);
@@ -173,13 +172,22 @@ async fn of_group(
         holds,
         obstacle: unknown.or(undeletable).map(|why| format!("{why}. {ADVICE}")),
         undeleted: undeleted(parts, registry, group).map(NodeId::get),
-        unfinished: registry
-            .open_restore(group)
-            .filter(|(of, _)| Some(*of) == source)
-            .map(|_| group.get()),
+        group: (registry.version() >= WITH_MOMENTS).then_some(group.get()),
+        is_unfinished,
         ..Target::default()
     };
     Ok((target, open))
+}
+
+/// Whether the `seed` has its backup, or has passed it on to a quorum. Replicas of the earlier state have lower ids.
+fn serves_backup(replicas: &Survivors, seed: Member) -> bool {
+    let is_new = |node| {
+        replicas
+            .0
+            .get(&node)
+            .is_some_and(|it| it.replica >= seed.replica.get() && it.fault.is_none())
+    };
+    is_new(seed.node) || replicas.is_quorum(is_new)
 }
 
 /// A group that was emptied before keeps its note: no replica is left that could name the earlier voters.
@@ -238,11 +246,4 @@ pub(super) async fn begin(
     let seed = checked_change::current(parts).await?.restored_from(group).1;
     let seed = seed.ok_or_else(|| Refused("it was changed by somebody else meanwhile".into()))?;
     Ok(Seed { node: seed.node.get(), group: group.get(), replica: seed.replica.get() })
-}
-
-/// From now on a replacement restores these groups again.
-pub(super) async fn finish(parts: &Arc<NodeParts>, groups: Vec<u64>) -> Outcome<()> {
-    let end = LayoutCommand::EndRestore(groups.into_iter().map(GroupId::new).collect());
-    registry_client::insist(parts, end.into()).await?;
-    Ok(())
 }

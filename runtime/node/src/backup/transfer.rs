@@ -99,6 +99,8 @@ pub enum Request {
     },
     /// The restore of the groups in the body has ended. Needs cluster version 13.
     Finish,
+    /// The groups in the body are about to be replaced, although they were restored from the same backup. Likewise.
+    Forget,
 }
 
 impl Request {
@@ -118,6 +120,7 @@ impl Request {
             }
             Self::Complete { began_ms } => ("POST", format!("/backup/complete/{began_ms}")),
             Self::Finish => ("POST", "/restore/finish".into()),
+            Self::Forget => ("POST", "/restore/forget".into()),
             Self::Look => ("PUT", "/restore/target".into()),
             Self::Begin { replaces: false, label } => ("POST", format!("/restore/fill/{label}")),
             Self::Begin { replaces: true, label } => ("POST", format!("/restore/replace/{label}")),
@@ -143,6 +146,7 @@ impl Request {
             }
             ["backup", "complete", _] => Self::Complete { began_ms: number(2)? },
             ["restore", "finish"] => Self::Finish,
+            ["restore", "forget"] => Self::Forget,
             ["restore", "target"] => Self::Look,
             ["restore", "parts", ..] => Self::Write {
                 node: number(2)?,
@@ -259,8 +263,11 @@ pub(super) struct Target {
     pub replaces_topic: bool,
     /// A node that has yet to delete a replica of the earlier state.
     pub undeleted: Option<u64>,
-    /// The group's id, if a restore of the same backup has begun with it and has not ended.
-    pub unfinished: Option<u64>,
+    /// The group's id, from cluster version 13 on.
+    pub group: Option<u64>,
+    /// Whether a restore of the same backup has begun with it and has not ended.
+    #[serde(default)]
+    pub is_unfinished: bool,
 }
 
 /// The replica that receives a backup.
@@ -451,7 +458,9 @@ pub(super) async fn look(cluster: &impl Cluster, restoration: &Restoration) -> O
 
 /// A group that awaits its snapshot.
 pub struct Upload {
-    seed: Seed,
+    pub(super) seed: Seed,
+    /// Whether its earlier replicas are known to be deleted. Otherwise the first part waits for that.
+    pub(super) is_cleared: bool,
     offset: u64,
 }
 
@@ -463,7 +472,7 @@ impl Upload {
         replaces: bool,
     ) -> Outcome<Self> {
         let begin = Request::Begin { replaces, label: label(restoration.name()) };
-        Ok(Self { seed: parsed(&insist(cluster, begin, encoded(restoration)).await?)?, offset: 0 })
+        Ok(Self { seed: parsed(&insist(cluster, begin, encoded(restoration)).await?)?, is_cleared: false, offset: 0 })
     }
 
     /// Sends the next chunk. The group starts after the one with the cut.
@@ -476,8 +485,12 @@ impl Upload {
         let (Seed { node, group, replica }, frame) = (self.seed, frames::encode(chunk));
         for part in frame.chunks(PART_BYTES_MAX) {
             let write = Request::Write { node, group, replica, offset: self.offset };
-            let within = if self.offset == 0 { DELETION_MAX } else { RETRY_MAX };
-            retried(within, || cluster.ask(write.clone(), frame.slice_ref(part))).await?;
+            let within = if self.offset == 0 && !self.is_cleared { DELETION_MAX } else { RETRY_MAX };
+            let attempt = || {
+meter.add(0, 0);
+cluster.ask(write.clone(), frame.slice_ref(part))
+};
+retried(within, attempt).await?;
             self.offset += part.len() as u64;
             meter.add(0, part.len() as u64);
         }

@@ -79,6 +79,8 @@ pub enum LayoutCommand {
     RemoveNode(Removal),
     /// A restore of these groups has ended. Needs cluster version 13.
     EndRestore(BTreeSet<GroupId>),
+    /// These groups are about to be replaced, and no longer count as restored from any backup. Likewise.
+    ForgetRestore(BTreeSet<GroupId>),
 }
 
 /// A checked removal of a node.
@@ -223,6 +225,7 @@ impl Registry {
             }
             LayoutCommand::Resume => (self.is_paused, self.replan) = (false, self.revision + 1),
             LayoutCommand::EndRestore(groups) => self.end_restore(groups),
+            LayoutCommand::ForgetRestore(groups) => self.forget_restore(groups),
             LayoutCommand::Pause => self.is_paused = true,
             LayoutCommand::Cancel => {
                 self.is_paused = true;

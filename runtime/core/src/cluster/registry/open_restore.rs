@@ -15,6 +15,8 @@ pub struct OpenRestore {
     pub(crate) earlier_voters: BTreeSet<NodeId>,
     /// The fewest of them that might commit.
     pub(crate) earlier_quorum: u8,
+    /// Whether only two nodes of the new voters ran at the start.
+    pub(crate) has_two_nodes: bool,
 }
 
 impl OpenRestore {
@@ -24,6 +26,7 @@ impl OpenRestore {
         Self {
             earlier_voters: voter_sets.iter().flatten().copied().collect(),
             earlier_quorum: quorums.min().unwrap_or(0),
+has_two_nodes: false,
         }
     }
 
@@ -40,6 +43,12 @@ impl Registry {
     pub fn open_restore(&self, group: GroupId) -> Option<(u64, &OpenRestore)> {
         let layout = self.layouts.get(&group)?;
         Some((layout.source, layout.open_restore.as_deref()?))
+    }
+
+    pub(super) fn forget_restore(&mut self, groups: BTreeSet<GroupId>) {
+        for group in groups {
+            self.change_layout(group, |layout| layout.source = 0);
+        }
     }
 
     pub(super) fn end_restore(&mut self, groups: BTreeSet<GroupId>) {

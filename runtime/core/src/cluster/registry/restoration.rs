@@ -157,24 +157,29 @@ impl Restoration {
         Self { replaced_epoch: other.map_or(0, Topic::epoch), ..self }
     }
 
-    /// A member that is to get a voter and is not `running`, if the group would have one voter without it. For what is
+    /// A member that is to get a voter and does not run, if the group would have one voter without it. For what is
     /// [fitted](Self::fitted).
-    pub fn awaits(&self, registry: &Registry, running: &BTreeSet<NodeId>) -> Option<NodeId> {
-        let votes = |node: &NodeId| match &self.placement {
-            _ if self.layout.learners.contains(node) => false,
-            Placement::Nodes(nodes) => nodes.contains(node),
-            Placement::Everywhere => true,
-        };
-        let (up, down): (Vec<_>, Vec<_>) =
-            registry.joined_members().filter(votes).partition(|it| running.contains(it));
+    pub fn awaits(&self, registry: &Registry) -> Option<NodeId> {
+        let (up, down) = self.voters(registry);
         // Earlier releases add voters two at a time until all are there.
         let needed = if registry.version() >= WITH_MOMENTS { 2 } else { 3 };
         down.first().copied().filter(|_| up.len() < needed)
     }
 
+    /// The members that are to get a voter: those that run, and the others.
+    fn voters(&self, registry: &Registry) -> (Vec<NodeId>, Vec<NodeId>) {
+        let votes = |node: &NodeId| match &self.placement {
+            _ if self.layout.learners.contains(node) => false,
+            Placement::Nodes(nodes) => nodes.contains(node),
+            Placement::Everywhere => true,
+        };
+        registry.joined_members().filter(votes).partition(|it| self.running.contains(it))
+    }
+
     /// With this note, if the cluster version allows it. Call it after [`Self::fitted`].
     #[must_use]
-    pub fn noting(mut self, open: OpenRestore) -> Self {
+    pub fn noting(mut self, registry: &Registry, mut open: OpenRestore) -> Self {
+open.has_two_nodes = self.voters(registry).0.len() == 2;
         self.layout.open_restore = self.is_placed_anew.then(|| Box::new(open));
         self
     }
@@ -236,6 +241,17 @@ impl Restoration {
     fn fit_topic(&mut self, registry: &Registry) {
         let Some(Topic { id, config, .. }) = &mut self.topic else { return };
         if let Some(known) = registry.topic_by_id(*id) {
+            // The restore of one partition must not shorten a time limit of the others.
+            let number = |text: &String| text.parse::<u64>().ok();
+            self.settings.retain(|key, new| {
+                known
+                    .config
+                    .settings
+                    .get(key)
+                    .and_then(number)
+                    .zip(number(new))
+                    .is_none_or(|(old, new)| old < new)
+            });
             return config.clone_from(&known.config);
         }
         config.settings.extend(self.settings.clone());

@@ -164,12 +164,16 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), CommandError> {
         && done.backup.manifest.groups.iter().any(|it| is_of_kafka(&it.name) && is_meant(&it.title))
     {
         print(&format!(
-            "retention waits until {}; to end that earlier: polyraft topic alter TOPIC --unset {RETENTION_HOLD_SETTING}\n",
+            "retention waits at least until {}; to end that earlier: polyraft topic alter TOPIC --unset {RETENTION_HOLD_SETTING}\n",
             time(held_until_ms)
         ))?;
     }
     if dry_run {
         return print(&plan(&done));
+    }
+    if !done.replaced.is_empty() {
+        let titles = lines(done.replaced.iter().map(|title| format!("{title:?}")));
+        print(&format!("the earlier data of these is deleted:{titles}\n"))?;
     }
     print(&format!("groups restored: {restored}{skipped}; {took:.1} s\n"))?;
     match lines(done.copying.iter().map(|title| format!("{title:?}"))) {

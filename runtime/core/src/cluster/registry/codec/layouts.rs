@@ -88,7 +88,7 @@ pub(super) fn layout_to_proto(layout: &Layout) -> Option<proto::Layout> {
         voters_asked: layout.voters_asked.into(),
         open_restore: layout.open_restore.as_ref().map(|it| proto::OpenRestore {
             earlier_voters: raw_nodes(&it.earlier_voters),
-            earlier_quorum: it.earlier_quorum.into(),
+            earlier_quorum: it.earlier_quorum.into(),has_two_nodes: it.has_two_nodes,
         }),
     })
 }
@@ -114,7 +114,7 @@ pub(super) fn layout_from_proto(raw: proto::Layout) -> Result<Layout, CodecError
 fn open_restore_from_proto(raw: proto::OpenRestore) -> Result<OpenRestore, CodecError> {
     Ok(OpenRestore {
         earlier_voters: nodes(raw.earlier_voters)?,
-        earlier_quorum: count(raw.earlier_quorum)?,
+        earlier_quorum: count(raw.earlier_quorum)?,has_two_nodes: raw.has_two_nodes,
     })
 }
 
@@ -254,6 +254,10 @@ pub(super) fn command_to_proto(command: &LayoutCommand) -> proto::ChangeLayout {
             raw.groups = groups.iter().map(|group| group.get()).collect();
             Kind::EndRestore
         }
+        LayoutCommand::ForgetRestore(groups) => {
+            raw.groups = groups.iter().map(|group| group.get()).collect();
+            Kind::ForgetRestore
+        }
         LayoutCommand::Resume => Kind::Resume,
         LayoutCommand::Pause => Kind::Pause,
         LayoutCommand::Cancel => Kind::Cancel,
@@ -266,6 +270,8 @@ pub(super) fn command_from_proto(raw: proto::ChangeLayout) -> Result<LayoutComma
     let (kind, group, spread) =
         (raw.kind(), id(raw.group, GroupId::new), spread_from_proto(raw.spread));
     let to = assignment_from_proto(raw.assignment.unwrap_or_default())?.0;
+    let groups: Result<_, _> =
+        raw.groups.into_iter().map(|group| id(group, GroupId::new)).collect();
     Ok(match kind {
         Kind::SetProfile => {
             let profile = raw.profile.ok_or(CodecError::Missing("profile"))?;
@@ -280,10 +286,8 @@ pub(super) fn command_from_proto(raw: proto::ChangeLayout) -> Result<LayoutComma
             let removal = raw.removal.ok_or(CodecError::Missing("removal"))?;
             LayoutCommand::RemoveNode(removal_from_proto(id(raw.node, NodeId::new)?, removal)?)
         }
-        Kind::EndRestore => {
-            let groups = raw.groups.into_iter().map(|group| id(group, GroupId::new));
-            LayoutCommand::EndRestore(groups.collect::<Result<_, _>>()?)
-        }
+        Kind::EndRestore => LayoutCommand::EndRestore(groups?),
+        Kind::ForgetRestore => LayoutCommand::ForgetRestore(groups?),
         Kind::Resume => LayoutCommand::Resume,
         Kind::Pause => LayoutCommand::Pause,
         Kind::Cancel => LayoutCommand::Cancel,
