@@ -43,7 +43,7 @@ pub(crate) fn initiator(parts: &NodeParts) -> NodeId {
 }
 
 /// Whether this node has just bootstrapped a cluster whose registry lacks its voters. Once it has had them, this stays false.
-pub(crate) fn await_registry(parts: &NodeParts) -> bool {
+pub fn await_registry(parts: &NodeParts) -> bool {
     let cluster = &parts.slots.cluster;
     let Some(bootstrapper) = parts.founder.as_ref().filter(|it| it.was_blank) else { return false };
     if !cluster.is_registry_wanted.load(Relaxed) || cluster.had_registry_voters.load(Relaxed) {

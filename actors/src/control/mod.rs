@@ -9,7 +9,7 @@ pub mod checked_change;
 mod detour_reads;
 mod earlier_damage;
 mod entry_repair;
-mod first_nodes;
+pub mod first_nodes;
 pub mod fixed_groups;
 mod full_replicas;
 mod holds;

@@ -93,6 +93,11 @@ impl Service for Partitions {
         }
         run_duties(&cluster, &tails, |task| host.until_stopped(task));
         let Some(KafkaPort { socket, tls, places_kept, .. }) = port else { return };
+        if cluster.settings.advertise.is_none()
+            && socket.local_addr().is_ok_and(|it| it.ip().is_unspecified())
+        {
+            host.until_stopped(cluster.clone().follow_own_address());
+        }
         let server = run_server(cluster, tails, |task| host.until_stopped(task));
         let listener = Listener::new(socket, "kafka", descriptors::for_clients())
             .keeping(places_kept)

@@ -244,7 +244,7 @@ async fn found_without(
         Ok(()) => (
             StatusCode::OK,
             format!(
-                "groups will be bootstrapped without {without} once all other nodes have answered; repeat this if this node restarts before\n"
+                "groups will be bootstrapped without {without} once all other nodes have answered\n"
             ),
         ),
         Err(error) => (StatusCode::CONFLICT, format!("{error}\n")),

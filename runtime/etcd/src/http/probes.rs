@@ -3,7 +3,7 @@
 //! | path | checks |
 //! |---|---|
 //! | `/livez` | `serializable_read`: this node's replica answers. Where it has no data yet, nothing can fail: a restart would not help |
-//! | `/readyz` | `serializable_read`: it does answer, which a removed, fenced or unjoined node does not; `linearizable_read`: the keyspace answers; `data_corruption`: this node's stores, and its replicas of the keyspace and the registry, have no known damage |
+//! | `/readyz` | `serializable_read`: it does answer, which a removed, fenced or unjoined node does not, and a new cluster has its registry; `linearizable_read`: the keyspace answers; `data_corruption`: this node's stores, and its replicas of the keyspace and the registry, have no known damage |
 //!
 //! Below each path every check has one of its own, as in `/readyz/linearizable_read`. `?exclude=CHECK` leaves one
 //! out, and `?verbose` lists them where all are good, too.
@@ -63,6 +63,9 @@ impl Check {
             Self::ReplicaRead if !is_here || is_empty => Ok(()),
             Self::SerializableRead if is_here && is_empty => {
                 Err(Status::unavailable("polyraft: this node's replica has no data yet"))
+            }
+            Self::SerializableRead if keyspaces.node().fitness().awaits_registry() => {
+                Err(Status::unavailable("polyraft: this new cluster is still being bootstrapped"))
             }
             Self::LinearizableRead if is_here && !keyspace.knows_leader() => {
                 Err(statuses::no_leader())

@@ -16,6 +16,8 @@ const REGISTRY_POLL: Duration = Duration::from_millis(50);
 
 /// Five nodes then survive the loss of two.
 const VOTERS_MAX: u8 = 5;
+/// A write needs a majority in any case. A higher minimum would only stop all consumer groups after a recovery to one node.
+const MIN_IN_SYNC: u8 = 1;
 /// The cluster version from which the registry gives a topic more voters as the cluster grows.
 const WITH_VOTERS_MAX: u32 = 13;
 
@@ -90,6 +92,7 @@ impl Cluster {
             } else {
                 config.spread.voters = config.spread.voters.max(self.default_voters());
             }
+            config.min_in_sync.get_or_insert(MIN_IN_SYNC);
             if config != *topic.config() {
                 self.node.alter_topic(topic.id(), topic.epoch(), config).await?;
             }
@@ -145,7 +148,10 @@ impl Cluster {
             }
             let spec = TopicSpec::new(internal.name, internal.kind).partitions(internal.partitions);
             // A committed offset must not be beyond the end of its restored partition.
-            let spec = spec.setting(polyraft::backup::FIRST_SETTING, "true").voters_max(VOTERS_MAX);
+            let spec = spec
+                .setting(polyraft::backup::FIRST_SETTING, "true")
+                .voters_max(VOTERS_MAX)
+                .min_in_sync(MIN_IN_SYNC);
             match self.node.create_topic(spec.voters(self.default_voters())).await {
                 Ok(_) | Err(MetadataError::TopicExists(_)) => {}
                 Err(error) => return Err(Unavailable::of(error)),

@@ -46,6 +46,8 @@ pub const DEFAULT_VOTERS: u8 = 3;
 
 /// How long a request waits for a quorum before it uses this node's copy of the registry.
 const CONFIRM_MAX: Duration = Duration::from_millis(500);
+/// Between two checks of this node's address.
+const ADDRESS_POLL: Duration = Duration::from_secs(1);
 /// For how long settings and members are described from that copy.
 const REGISTRY_AGE_MAX: Duration = Duration::from_secs(10);
 
@@ -222,6 +224,18 @@ impl Cluster {
     /// Says in this broker's row whether its disk takes records. Nodes of release 0.1.2 learn it only from there.
     pub fn publish_full(&self, is_full: bool) {
         self.own.send_if_modified(|own| std::mem::replace(&mut own.is_full, is_full) != is_full);
+    }
+
+    /// Advertises the host of this node's address in the cluster, which changes after the start on a new machine. Never returns.
+    pub(crate) async fn follow_own_address(self: Arc<Self>) {
+        loop {
+            let address = self.node.address_of(self.node.id()).unwrap_or_default();
+            if let Some((host, _)) = crate::settings::host_and_port(&address) {
+                self.own
+                    .send_if_modified(|own| std::mem::replace(&mut own.host, host.into()) != host);
+            }
+            tokio::time::sleep(ADDRESS_POLL).await;
+        }
     }
 
     /// The live nodes whose disks take no records.

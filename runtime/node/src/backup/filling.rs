@@ -188,7 +188,8 @@ async fn send_all(
     meter: &Meter,
 ) -> Result<(), BackupError> {
     meter.restart("deleting earlier replicas", begun.len());
-    let begun = each(begun, ASKED_AT_ONCE, |it| await_deletion(cluster.clone(), it, meter.clone())).await?;
+    let begun =
+        each(begun, ASKED_AT_ONCE, |it| await_deletion(cluster.clone(), it, meter.clone())).await?;
     meter.restart("restoring", begun.len());
     // A node that fails gets no further group, and the others get theirs.
     let failures = Arc::new(Mutex::new(BTreeMap::new()));
@@ -263,7 +264,7 @@ async fn replicated(
         (Meter::new("replicating", left.len(), u64::MAX, progress), Instant::now() + patience);
     let (mut unfinished, mut copying) = (Vec::new(), Vec::new());
     while let Some(restoration) = left.last() {
-meter.add(0, 0);
+        meter.add(0, 0);
         let target = transfer::look(cluster, restoration).await?;
         match target.holds {
             Holds::Restored => {
@@ -273,7 +274,7 @@ meter.add(0, 0);
                 until = Instant::now() + patience;
             }
             Holds::Copying if copying.is_empty() && Instant::now() < until => sleep(POLL).await,
-Holds::Copying => copying.extend(left.pop().map(|it| it.title())),
+            Holds::Copying => copying.extend(left.pop().map(|it| it.title())),
             // Its replica may not be on the disk yet.
             Holds::Nothing if Instant::now() + 8 * POLL < until => sleep(POLL).await,
             Holds::Absent | Holds::Nothing | Holds::Data => {

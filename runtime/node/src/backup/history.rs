@@ -38,8 +38,12 @@ pub(super) fn choose(dir: &Path, asked: &[String]) -> Result<Backup, BackupError
     let is_confirmed = |it: &Manifest| it.groups.iter().all(|it| it.is_confirmed || !is_asked(it));
     let mut newest = folder::find(dir, has_all)?;
     if !newest.manifest.missing.is_empty() {
-        let complete = folder::find(dir, |it| it.manifest.is_complete()).ok().filter(|it| it.manifest.is_complete());
-        newest.notes.extend(complete.map(|it| format!("the last complete backup is {}", it.dir.display())));
+        let complete = folder::find(dir, |it| it.manifest.is_complete())
+            .ok()
+            .filter(|it| it.manifest.is_complete());
+        newest
+            .notes
+            .extend(complete.map(|it| format!("the last complete backup is {}", it.dir.display())));
     }
     if is_confirmed(&newest.manifest) || newest.dir == dir {
         return Ok(newest);

@@ -192,7 +192,7 @@ fn select(
     let lacking = Vec::from_iter(lacking.filter(|title| is_asked((0, "", title))).cloned());
     if !lacking.is_empty() && !options.accept_missing {
         let notes = String::from_iter(backup.notes.iter().map(|note| format!("; {note}")));
-return unfit(format!("this backup is incomplete: it lacks {}{notes}", listed(&lacking)));
+        return unfit(format!("this backup is incomplete: it lacks {}{notes}", listed(&lacking)));
     }
     let is_unknown = |asked: &&String| !groups.iter().any(|it| it.is_named(asked));
     if let Some(unknown) = options.groups.iter().find(is_unknown) {

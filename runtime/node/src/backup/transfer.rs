@@ -472,7 +472,11 @@ impl Upload {
         replaces: bool,
     ) -> Outcome<Self> {
         let begin = Request::Begin { replaces, label: label(restoration.name()) };
-        Ok(Self { seed: parsed(&insist(cluster, begin, encoded(restoration)).await?)?, is_cleared: false, offset: 0 })
+        Ok(Self {
+            seed: parsed(&insist(cluster, begin, encoded(restoration)).await?)?,
+            is_cleared: false,
+            offset: 0,
+        })
     }
 
     /// Sends the next chunk. The group starts after the one with the cut.
@@ -485,12 +489,13 @@ impl Upload {
         let (Seed { node, group, replica }, frame) = (self.seed, frames::encode(chunk));
         for part in frame.chunks(PART_BYTES_MAX) {
             let write = Request::Write { node, group, replica, offset: self.offset };
-            let within = if self.offset == 0 && !self.is_cleared { DELETION_MAX } else { RETRY_MAX };
+            let within =
+                if self.offset == 0 && !self.is_cleared { DELETION_MAX } else { RETRY_MAX };
             let attempt = || {
-meter.add(0, 0);
-cluster.ask(write.clone(), frame.slice_ref(part))
-};
-retried(within, attempt).await?;
+                meter.add(0, 0);
+                cluster.ask(write.clone(), frame.slice_ref(part))
+            };
+            retried(within, attempt).await?;
             self.offset += part.len() as u64;
             meter.add(0, part.len() as u64);
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::PoisonError;
 use std::time::Duration;
 
+use polyraft_actors::control::first_nodes;
 use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_core::cluster::fitness::{Impairment, Obstacle, Outage};
 use polyraft_core::ids::{GroupId, NodeId, Term};
@@ -55,6 +56,11 @@ impl Fitness<'_> {
     /// The nodes in reach, this one included, whose heartbeats report [`Impairment::DiskStalled`].
     pub fn stalled_nodes(self) -> BTreeSet<NodeId> {
         self.parts.directory.fitness.conditions().stalled_nodes()
+    }
+
+    /// Whether this node's cluster is new, and would not survive the loss of one disk yet: its registry lacks its voters.
+    pub fn awaits_registry(self) -> bool {
+        first_nodes::await_registry(self.parts)
     }
 
     /// Whether the group may go on out of this node's reach. Calls here wait in vain or take a detour, so a service should send its clients

@@ -290,8 +290,7 @@ fn shrunk(before: &Registry, health: &ClusterHealth, removal: Change, is_forced:
     match wording::lines(lines).as_str() {
         "" => String::new(),
         lines => format!(
-            "warning: no spare node takes its place, so these keep fewer replicas until you move them with \
-             `polyraft keyspace move`, or add a node for those with a spread:\n{lines}"
+            "warning: no spare node takes its place, so these keep fewer replicas until you add a node:\n{lines}"
         ),
     }
 }

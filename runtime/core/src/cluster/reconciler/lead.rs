@@ -126,7 +126,8 @@ impl Led<'_> {
             return voters.iter().map(|old| *successor(old).unwrap_or(old)).collect();
         }
         let len = voters.len() + ready.len();
-        let ends_single_copy = len == 2 && self.registry.open_restore(self.group).is_some_and(|(_, it)| it.has_two_nodes);
+        let ends_single_copy = len == 2
+            && self.registry.open_restore(self.group).is_some_and(|(_, it)| it.has_two_nodes);
         let count = if len % 2 == 1 || ends_single_copy {
             ready.len()
         } else {

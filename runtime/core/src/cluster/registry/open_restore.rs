@@ -26,7 +26,7 @@ impl OpenRestore {
         Self {
             earlier_voters: voter_sets.iter().flatten().copied().collect(),
             earlier_quorum: quorums.min().unwrap_or(0),
-has_two_nodes: false,
+            has_two_nodes: false,
         }
     }
 

@@ -20,7 +20,7 @@ pub(super) fn topics(list: &TopicList) -> String {
         Table::new(["topic", "kind", ">epoch", ">partitions", ">min-in-sync", "state", "spread"]);
     for TopicSummary { name, kind, epoch, spread, min_in_sync, counts, .. } in &list.topics {
         let [epoch, partitions, min] =
-            [epoch.to_string(), counts.groups.to_string(), min_in_sync.to_string()];
+            [epoch.to_string(), (counts.groups + counts.lost).to_string(), min_in_sync.to_string()];
         table.push([
             name.clone(),
             kind.clone(),
