@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 
-use polyraft_core::cluster::registry::{REGISTRY_GROUP, Registry};
+use polyraft_core::cluster::registry::{FIRST_REPLICA, REGISTRY_GROUP, Registry};
 use polyraft_core::ids::NodeId;
 use polyraft_core::ports::PeerAddress;
 use polyraft_core::status::GroupStatus;
@@ -59,8 +59,11 @@ pub fn await_registry(parts: &NodeParts) -> bool {
 }
 
 fn has_registry_voters(parts: &NodeParts) -> bool {
+    // Until a follower has left the joint configuration, every election needs the first node.
     let has_grown = |status: &GroupStatus| {
-        status.configuration.voters.len() > 1 && status.configuration.voters_outgoing.is_empty()
+        status.replica != FIRST_REPLICA
+            && status.configuration.voters.len() > 1
+            && status.configuration.voters_outgoing.is_empty()
     };
     // No replica is planned before all nodes have registered.
     let is_settled = |registry: &Registry| {

@@ -801,9 +801,6 @@ pub struct OpenRestore {
     pub earlier_voters: ::prost::alloc::vec::Vec<u64>,
     #[prost(uint32, tag = "2")]
     pub earlier_quorum: u32,
-    /// that run and are to vote
-    #[prost(bool, tag = "3")]
-    pub has_two_nodes: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Topic {

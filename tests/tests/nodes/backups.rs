@@ -379,7 +379,7 @@ async fn a_restore_goes_on_after_a_node_has_died_in_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_topic_returns_right_after_its_deletion_and_newer_partitions_are_not_emptied() {
+async fn a_topic_returns_right_after_its_deletion_and_one_partition_replaces_no_newer_topic() {
     let (cluster, dir) = (start(3).await, tempfile::tempdir().unwrap());
     let (node, spec) = (cluster.node(1), TopicSpec::new("events", "log").partitions(2).voters(3));
     let topic = node.create_topic(spec.clone()).await.unwrap();
@@ -458,5 +458,27 @@ async fn a_filled_group_is_not_emptied_again_for_the_death_of_the_node_that_rece
     wait_until(DEADLINE, "another lost link", || lost_links(other) == 2).await;
     assert_eq!(other.restore(&dir, replacing).await.unwrap().skipped, ["jobs"]);
     assert_eq!(read(other, "jobs").await, "ab");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_filled_partition_takes_writes_although_a_node_has_died_in_the_restore() {
+    let (cluster, dir) = (start(3).await, tempfile::tempdir().unwrap());
+    let topic = cluster.node(1).create_topic(TopicSpec::new("t", "log").voters(3)).await.unwrap();
+    let partition = |at| cluster.node(at).partition(&topic, 0).unwrap().with_deadline(DEADLINE);
+    partition(1).propose("a").await.unwrap();
+    cluster.node(1).backup(&dir, BackupOptions::default()).await.unwrap();
+    let id = partition(1).id();
+    // The preferred leader receives the backup.
+    let seed = cluster.node(1).metadata().assignment(id).unwrap().leader.unwrap().get();
+    interrupt(cluster.node(seed), dir.path(), restoring(|it| it.replace = true), "replicating")
+        .await;
+    cluster.node(seed % 3 + 1).stop().await;
+    let written = timeout(DEADLINE, async {
+        while partition(seed).propose("").await.is_err() {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    });
+    written.await.expect("two nodes run, and the topic's minimum is two");
     cluster.stop().await;
 }

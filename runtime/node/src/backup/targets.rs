@@ -60,7 +60,7 @@ pub(super) async fn look(
         .or(down.map(|node| format!("node {node} does not run. {ADVICE}")))
         .or(restoration.is_nowhere().then(nowhere));
     target.warning = warning(&registry, &restoration, &running);
-    Ok((target, restoration.noting(&registry, open)))
+    Ok((target, restoration.noting(open)))
 }
 
 /// The registry, once it can take a restore.

@@ -96,8 +96,8 @@ impl Led<'_> {
     ///
     /// - Every desired replica has caught up: these, unless more nodes are still to join a growing group. Old voters
     ///   keep the places of nodes that have never started.
-    /// - A growing group takes in as many as leave it with an odd number of voters. One that is restored on two running nodes
-    ///   takes the second at once.
+    /// - A growing group takes in as many as leave it with an odd number of voters. A restored one takes a second alone if the
+    ///   nodes of all others are down.
     /// - A group that loses voters waits for all new ones. Meanwhile a lost voter makes way for its successor.
     fn target(
         &self,
@@ -126,8 +126,9 @@ impl Led<'_> {
             return voters.iter().map(|old| *successor(old).unwrap_or(old)).collect();
         }
         let len = voters.len() + ready.len();
-        let ends_single_copy = len == 2
-            && self.registry.open_restore(self.group).is_some_and(|(_, it)| it.has_two_nodes);
+        let running = desired.iter().filter(|replica| self.progress.contains_key(replica)).count();
+        let ends_single_copy =
+            len == 2 && running == 2 && self.registry.restored_from(self.group).1.is_some();
         let count = if len % 2 == 1 || ends_single_copy {
             ready.len()
         } else {

@@ -15,8 +15,6 @@ pub struct OpenRestore {
     pub(crate) earlier_voters: BTreeSet<NodeId>,
     /// The fewest of them that might commit.
     pub(crate) earlier_quorum: u8,
-    /// Whether only two nodes of the new voters ran at the start.
-    pub(crate) has_two_nodes: bool,
 }
 
 impl OpenRestore {
@@ -26,7 +24,6 @@ impl OpenRestore {
         Self {
             earlier_voters: voter_sets.iter().flatten().copied().collect(),
             earlier_quorum: quorums.min().unwrap_or(0),
-            has_two_nodes: false,
         }
     }
 

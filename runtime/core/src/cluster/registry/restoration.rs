@@ -178,8 +178,7 @@ impl Restoration {
 
     /// With this note, if the cluster version allows it. Call it after [`Self::fitted`].
     #[must_use]
-    pub fn noting(mut self, registry: &Registry, mut open: OpenRestore) -> Self {
-        open.has_two_nodes = self.voters(registry).0.len() == 2;
+    pub fn noting(mut self, open: OpenRestore) -> Self {
         self.layout.open_restore = self.is_placed_anew.then(|| Box::new(open));
         self
     }

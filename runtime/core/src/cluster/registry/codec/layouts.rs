@@ -89,7 +89,6 @@ pub(super) fn layout_to_proto(layout: &Layout) -> Option<proto::Layout> {
         open_restore: layout.open_restore.as_ref().map(|it| proto::OpenRestore {
             earlier_voters: raw_nodes(&it.earlier_voters),
             earlier_quorum: it.earlier_quorum.into(),
-            has_two_nodes: it.has_two_nodes,
         }),
     })
 }
@@ -116,7 +115,6 @@ fn open_restore_from_proto(raw: proto::OpenRestore) -> Result<OpenRestore, Codec
     Ok(OpenRestore {
         earlier_voters: nodes(raw.earlier_voters)?,
         earlier_quorum: count(raw.earlier_quorum)?,
-        has_two_nodes: raw.has_two_nodes,
     })
 }
 
