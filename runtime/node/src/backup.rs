@@ -273,7 +273,8 @@ impl Node {
     ///
     /// # Cancellation
     /// Dropping the future is safe. Groups that were begun serve nothing until the call is repeated. That keeps the new
-    /// writes of the groups that were filled; with [`RestoreOptions::replace`], only from cluster version 13 on.
+    /// writes of the groups that were filled; with [`RestoreOptions::replace`], only from cluster version 13 on. If `dir` has a newer
+    /// backup by then, the repetition is refused until it names one of the two.
     ///
     /// # Examples
     /// See [`crate::backup`].

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use polyraft_core::cluster::registry::{GroupRecord, Registry};
 use polyraft_core::ids::{GroupId, NodeId};
@@ -77,6 +77,13 @@ pub(super) fn choose(dir: &Path, asked: &[String]) -> Result<Backup, BackupError
         }
     }
     Ok(best)
+}
+
+/// The newest readable backup below `dir` that has a group's file with this `source`.
+pub(super) fn with_source(dir: &Path, source: u64) -> Result<Option<PathBuf>, BackupError> {
+    let mut all = folder::backups(dir)?.into_iter().filter_map(|dir| folder::read(dir).ok());
+    let has_it = |it: &Backup| it.manifest.groups.iter().any(|group| group.source() == source);
+    Ok(all.find(has_it).map(|it| it.dir))
 }
 
 /// The titles of the partitions that a backup was not asked for, although it has others of their topics.

@@ -39,16 +39,20 @@ pub async fn restore(
     dir: &Path,
     options: RestoreOptions,
 ) -> Result<Restored, BackupError> {
-    let (dir, asked) = (dir.to_owned(), options.groups.clone());
+    let (above, asked) = (dir.to_owned(), options.groups.clone());
     let found = blocking(move || {
-        let backup = history::choose(&dir, &asked)?;
+        let backup = history::choose(&above, &asked)?;
         Ok((files::read_registry(&backup)?, backup))
     });
     let (registry, backup) = found.await?;
-    let (catalogue, _) = transfer::catalogue(cluster).await?;
+    let (catalogue, present) = transfer::catalogue(cluster).await?;
     let left_out = history::left_out_partitions(&backup.manifest, &registry);
     let groups = select(&backup, &left_out, &catalogue.cluster, &options)?;
     let restorations = described(&groups, &registry, &options)?;
+    if backup.dir != dir {
+        let present = codec::decode_registry(&present).unwrap_or_default();
+        check_no_other_restore(&present, &restorations, dir, &backup).await?;
+    }
     let meter = Meter::new("verifying", groups.len(), u64::MAX, &options.progress);
     let checks = each(groups.clone(), AT_ONCE, |group| {
         let (dir, meter) = (backup.dir.clone(), meter.clone());
@@ -88,6 +92,32 @@ pub async fn restore(
     }
     let Filled { restored, replaced, skipped, copying, .. } = filled;
     Ok(Restored { backup, restored, replaced, skipped, copying, warnings, has_settings })
+}
+
+/// A caller who names only the folder `above` may mean to repeat an interrupted restore. If a backup was taken since, `chosen`
+/// is that one, and a restore from it would delete the later writes to the groups that were filled.
+async fn check_no_other_restore(
+    present: &Registry,
+    restorations: &[Restoration],
+    above: &Path,
+    chosen: &Backup,
+) -> Result<(), BackupError> {
+    let other_source = |it: &Restoration| {
+        let (source, _) = present.open_restore(present.group_named(it.name())?)?;
+        (source > NO_SOURCE && source != it.source()).then(|| (it.title(), source))
+    };
+    let Some((title, source)) = restorations.iter().find_map(other_source) else { return Ok(()) };
+    let dir = above.to_owned();
+    let earlier = blocking(move || history::with_source(&dir, source)).await?;
+    let earlier = earlier.map_or("a backup elsewhere".to_owned(), |it| it.display().to_string());
+    Err(BackupError::Unfit {
+        dir: above.to_owned(),
+        why: format!(
+            "the restore of {title:?} from {earlier} is unfinished; nothing has changed. Name that backup to go on with it, \
+             or {} to begin anew",
+            chosen.dir.display()
+        ),
+    })
 }
 
 /// Makes a group of `rows`, about `bytes` of them, as a restore would. `source` tells them from others. Returns whether it
