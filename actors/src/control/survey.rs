@@ -42,7 +42,8 @@ pub async fn survey(parts: &Arc<NodeParts>) -> ClusterHealth {
         let parts = parts.clone();
         asked.spawn(async move { Some((peer, inventory_of(&parts, peer, ANSWER_MAX).await?)) });
     }
-    let is_confirmed = registry_client::is_in_reach(parts) && refresh(parts).await;
+    let has_registry = registry_client::is_in_reach(parts);
+    let is_confirmed = has_registry && refresh(parts).await;
     let own = (parts.node, inventory(parts));
     let groups = parts.directory.groups().into_iter();
     let names = groups.map(|(group, cell)| (group, cell.with_status(|status| status.name.clone())));
@@ -51,6 +52,7 @@ pub async fn survey(parts: &Arc<NodeParts>) -> ClusterHealth {
     ClusterHealth::from(Survey {
         node: parts.node,
         has_joined: registry_client::knows_cluster(parts) && parts.fencing.of_node().is_none(),
+        has_registry,
         registry: parts.registry_view().newest(),
         is_confirmed,
         age: parts.registry_view().age(),

@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
-use polyraft::{GroupId, Node, NodeId, REGISTRY_GROUP};
-use polyraft_tests::harness::ledger::command;
+use polyraft::backup::{self, BackupOptions, RestoreOptions};
+use polyraft::{Bytes, GroupId, Node, NodeId, REGISTRY_GROUP};
+use polyraft_tests::harness::ledger::{command, counts};
 use polyraft_tests::harness::memory_node::{
     MemoryCluster, MemoryOptions, NodeRemains, Threads, address, settings, simulate, wait_until,
 };
@@ -45,6 +46,43 @@ fn the_first_node_may_be_lost_as_soon_as_any_node_is_ready() {
         cluster.crash_node(1).await;
         sleep(Duration::from_secs(10)).await;
         cluster.node(2).api.ensure_group("later").await.expect("the registry has a quorum");
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_registry_that_is_lost_before_it_has_grown_is_reported_and_the_data_is_saved() {
+    simulate(async {
+        backup::transfer::block_in_place();
+        let (mut cluster, dir) = (start(&[1, 2, 3]).await, tempfile::tempdir().unwrap());
+        for node in &cluster.nodes {
+            actix::spawn(bootstrap_registry(node.api.clone()));
+        }
+        wait_until("news of a registry", DEADLINE, || cluster.node(2).api.has_registry()).await;
+        cluster.crash_node(1).await;
+        cluster.node(2).propose(GROUP, command(1), DEADLINE).await.unwrap();
+        // It forgets what it has read of the registry.
+        let remains = cluster.crash_node(2).await;
+        cluster.restart(2, remains);
+        sleep(Duration::from_secs(15)).await;
+        let survivor = cluster.node(2).api.clone();
+        let health = survivor.health().await;
+        assert!(health.registry.is_none() && !health.groups[&REGISTRY_GROUP].has_quorum);
+        assert!(!survivor.unready().is_empty());
+        let taken = survivor.backup(&dir, BackupOptions::default()).await.unwrap().manifest;
+        assert!(!taken.is_complete() && taken.missing[0].title == "(registry)", "{taken:?}");
+        cluster.stop().await;
+
+        let cluster = start(&[1, 2, 3]).await;
+        for node in &cluster.nodes {
+            actix::spawn(bootstrap_registry(node.api.clone()));
+        }
+        let new = cluster.node(1);
+        new.api.ready(DEADLINE).await.unwrap();
+        let mut options = RestoreOptions::default();
+        options.accept_missing = true;
+        new.api.restore(&dir, options).await.unwrap();
+        assert_eq!(counts(&new.read(GROUP, Bytes::new(), DEADLINE).await.unwrap()), [(1, 1)]);
         cluster.stop().await;
     });
 }

@@ -86,6 +86,8 @@ pub struct Survey {
     pub node: NodeId,
     /// Whether it belongs to a cluster: a node with an empty directory may know nothing yet, and a fenced one knows the past.
     pub has_joined: bool,
+    /// Whether it knows that its cluster has a registry. It may not have read that since its start.
+    pub has_registry: bool,
     /// The newest registry that it has.
     pub registry: Option<Arc<Registry>>,
     /// Whether a quorum has confirmed that just now.
@@ -215,7 +217,9 @@ impl From<Survey> for ClusterHealth {
             }
             _ => {
                 let held = survey.inventories.values().flat_map(|node| node.replicas.keys());
-                let held: BTreeSet<GroupId> = held.copied().collect();
+                let mut held: BTreeSet<GroupId> = held.copied().collect();
+                // If no node that answers has a replica, it lacks its quorum like any other group.
+                held.extend(survey.has_registry.then_some(REGISTRY_GROUP));
                 groups.extend(held.into_iter().map(|id| (id, survey.group(id, None))));
             }
         }

@@ -17,6 +17,7 @@ use polyraft_core::cluster::reconciler::LAG_MAX;
 use polyraft_core::cluster::registry::{
     Command, LayoutCommand, REGISTRY_GROUP, Restoration, codec,
 };
+use polyraft_core::cluster::topic::PartitionName;
 use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::maintenance::proto::call::Kind;
 use polyraft_core::maintenance::proto::{
@@ -25,9 +26,13 @@ use polyraft_core::maintenance::proto::{
 
 use super::targets::{begin, look};
 use super::transfer::{
-    Catalogue, Cluster, Moment, Opened, Pass, PassKind, Request, json, label, parsed,
+    Catalogue, Cluster, Moment, Opened, Pass, PassKind, REGISTRY_TITLE, Request, json, label,
+    parsed,
 };
 use crate::node::Node;
+
+/// For this long after a node's start, a registry that it has not read may only be late. Later a backup does without it.
+const REGISTRY_WAIT: Duration = Duration::from_secs(10);
 
 impl Cluster for Node {
     fn now_ms(&self) -> u64 {
@@ -84,7 +89,8 @@ impl Cluster for Node {
 
 async fn catalogue(node: &Node) -> Outcome<Bytes> {
     let health = survey::survey(node.parts()).await;
-    if health.registry.is_none() && node.has_registry() {
+    let lacks_registry = health.registry.is_none() && node.has_registry();
+    if lacks_registry && node.parts().clock.now().since_start() < REGISTRY_WAIT {
         return Err(Unavailable(format!(
             "node {} has not read the registry: ask another node",
             node.id()
@@ -98,12 +104,23 @@ async fn catalogue(node: &Node) -> Outcome<Bytes> {
             .map_or(name.clone(), |it| it.title(id))
     };
     let groups = health.groups.iter().filter(|(id, _)| **id != REGISTRY_GROUP);
-    let groups = groups.map(|(id, it)| (id.get(), it.name.clone(), title(*id, &it.name))).collect();
+    let mut groups =
+        Vec::from_iter(groups.map(|(id, it)| (id.get(), it.name.clone(), title(*id, &it.name))));
+    let mut lost = health.lost_partitions();
+    if lacks_registry {
+        // Only the registry has the topics, and the names of the groups on other nodes.
+        let is_unknown = |(id, name, _): &mut (u64, String, String)| {
+            PartitionName::parse(name).is_some()
+                || node.parts().directory.group(GroupId::new(*id)).is_none()
+        };
+        lost.push(REGISTRY_TITLE.to_owned());
+        lost.extend(groups.extract_if(.., is_unknown).map(|(id, ..)| format!("id:{id}")));
+    }
     let catalogue = Catalogue {
         cluster: node.cluster().to_owned(),
         cluster_version: node.cluster_version(),
         groups,
-        lost: health.lost_partitions(),
+        lost,
         number: Some(node.parts().entropy.next_u64() >> 12),
     };
     let registry = health.registry.as_deref().map(codec::encode_registry).unwrap_or_default();

@@ -18,7 +18,7 @@ use polyraft_core::ids::GroupId;
 use tokio::time::{Instant, sleep};
 
 use super::files::blocking;
-use super::folder::Unfinished;
+use super::folder::{Unfinished, unfit};
 use super::group_copy::{GroupCopy, Run};
 use super::transfer::{
     self, Catalogue, Cluster, Meter, Moment, PassKind, RETRY_MAX, Request, each,
@@ -42,6 +42,8 @@ const ROUND_MAX: Duration = Duration::from_secs(5);
 const CATCH_UPS_MAX: usize = 3;
 /// Between two signs to the nodes that the backup goes on.
 const RENEWAL: Duration = Duration::from_secs(3);
+
+const WITHOUT_REGISTRY: &str = "no replica of the registry answers this node, so it can save only its own groups outside of topics";
 
 /// A backup under way.
 struct Taking<C> {
@@ -72,8 +74,14 @@ pub async fn take(
     let (catalogue, registry) = transfer::catalogue(cluster).await?;
     let meter = Meter::new("copying", catalogue.select(&asked)?.len(), bytes_per_second, &progress);
     let (above, name, known) = (dir.to_owned(), catalogue.cluster.clone(), decoded(&registry));
-    let folder =
-        Arc::new(blocking(move || Unfinished::open(&above, (&name, &known), began_ms)).await?);
+    let opened = blocking(move || Unfinished::open(&above, (&name, &known), began_ms)).await;
+    let folder = Arc::new(opened.map_err(|error| match error {
+        // Without its registry, the cluster seems to be another one than that of the earlier backups.
+        BackupError::Unfit { dir, .. } if catalogue.lacks_registry() => {
+            unfit(&dir, format!("{WITHOUT_REGISTRY}: ask another node, or name an empty folder"))
+        }
+        other => other,
+    })?);
     let number = catalogue.number.filter(|_| catalogue.cluster_version >= WITH_MOMENTS);
     let run = Run { cluster: cluster.clone(), folder: folder.clone(), meter, number };
     let (copies, missing, moment) = Default::default();
@@ -274,7 +282,10 @@ impl<C: Cluster> Taking<C> {
             let is_confirmed = is_at_moment || copy.saved().is_confirmed;
             SavedGroup { is_at_moment, is_confirmed, ..copy.saved().clone() }
         }));
-        let why = "it is lost: restore it from an earlier backup, or recreate it empty";
+        let why = match self.catalogue.lacks_registry() {
+            true => WITHOUT_REGISTRY,
+            false => "it is lost: restore it from an earlier backup, or recreate it empty",
+        };
         let lost = self.catalogue.lost.iter().filter(|title| self.is_asked((0, "", title)));
         let lost = lost.map(|title| MissingGroup { title: title.clone(), why: why.into() });
         Manifest {

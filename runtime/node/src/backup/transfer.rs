@@ -34,6 +34,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(20);
 /// What is read again of a group, beside four times its size, before it is given up.
 const REPEATED_BYTES_MAX: u64 = 1 << 30;
 
+/// Stands for the registry among the groups that a backup lacks.
+pub(super) const REGISTRY_TITLE: &str = "(registry)";
+
 /// Answers requests.
 pub trait Cluster: Clone + Send + Sync + 'static {
     /// The answer: JSON, or bytes of a backup.
@@ -175,7 +178,7 @@ pub(super) struct Catalogue {
     pub cluster_version: u32,
     /// Each one's id, name and title.
     pub groups: Vec<(u64, String, String)>,
-    /// The titles of the partitions that their topics lack.
+    /// The titles of the partitions that their topics lack. Or [`REGISTRY_TITLE`], and those that cannot be saved without it.
     #[serde(default)]
     pub lost: Vec<String>,
     /// A random number for a backup that begins now.
@@ -304,6 +307,11 @@ pub(super) async fn catalogue(cluster: &impl Cluster) -> Outcome<(Catalogue, Byt
 }
 
 impl Catalogue {
+    /// Whether the cluster has a registry, of which no replica has answered the node since its start.
+    pub fn lacks_registry(&self) -> bool {
+        self.lost.iter().any(|title| title == REGISTRY_TITLE)
+    }
+
     /// The ids and names of the groups that are `asked` for; of all, if none is.
     pub fn select(&self, asked: &[String]) -> Result<Vec<SavedGroup>, BackupError> {
         let all = self.groups.iter().cloned();
