@@ -29,10 +29,12 @@ use crate::node::node_parts::NodeParts;
 
 /// Why the node is not ready, one line each; empty if it is.
 pub fn unready(parts: &NodeParts) -> Vec<String> {
-    reasons(parts, |_| true)
+    let mut reasons = reasons(parts, |_| true);
+    reasons.extend(parts.directory.fitness.own_refusals());
+    reasons
 }
 
-/// As [`unready`], without the state of single groups other than the registry.
+/// As [`unready`], without the state of services, and of single groups other than the registry.
 pub fn unready_as_node(parts: &NodeParts) -> Vec<String> {
     reasons(parts, |group| group == REGISTRY_GROUP)
 }

@@ -4,13 +4,13 @@
 //! Not here: any decision ([`polyraft_core::cluster::fitness`], [`polyraft_core::cluster::clocks`]), and acting on it
 //! (`control::step_aside`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use polyraft_core::cluster::clocks::{self, Clocks};
-use polyraft_core::cluster::fitness::{Conditions, Impairment, NodeCondition};
+use polyraft_core::cluster::fitness::{Conditions, Impairment, NodeCondition, Obstacle};
 use polyraft_core::cluster::topic::PartitionName;
 use polyraft_core::entry::Configuration;
 use polyraft_core::ids::{GroupId, NodeId, Term};
@@ -38,6 +38,8 @@ pub struct FitnessTable {
     stuck_replicas: AtomicUsize,
     space: Mutex<SpaceLeft>,
     detour_reads: Mutex<DetourReads>,
+    /// Why services refuse all their clients here, by kind.
+    refusals: Mutex<BTreeMap<String, String>>,
     /// The node has just started on a nearly full disk. Its partitions take no entries until it knows which ones may.
     pub holds_entries_back: AtomicBool,
     /// From the last review of the conditions, for each call.
@@ -109,6 +111,24 @@ impl FitnessTable {
     /// As the node has measured it last.
     pub fn space(&self) -> MutexGuard<'_, SpaceLeft> {
         self.space.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Notes why the service of `kind` refuses all its clients here, or that it does so no longer.
+    pub fn set_refusal(&self, kind: &str, why: Option<&str>) {
+        let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+        match why {
+            Some(why) => refusals.insert(kind.to_owned(), why.to_owned()),
+            None => refusals.remove(kind),
+        };
+        self.conditions().set_obstacle(kind, Obstacle::NoListener, why.is_some());
+    }
+
+    /// The reasons of the services whose clients a peer would serve.
+    pub(crate) fn own_refusals(&self) -> BTreeSet<String> {
+        let refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+        let own =
+            refusals.iter().filter(|(kind, _)| self.conditions().has_peer_that_could_lead(kind));
+        own.map(|(_, why)| why.clone()).collect()
     }
 
     pub(crate) fn detour_reads(&self) -> MutexGuard<'_, DetourReads> {

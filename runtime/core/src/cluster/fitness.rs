@@ -58,7 +58,7 @@ pub enum Obstacle {
     LowSpace,
     /// As `LowSpace`, and a replica here falls behind while enough other voters have space.
     NoSpace,
-    /// The service's clients must reach a group's leader, and cannot reach this node.
+    /// The service's clients must reach a group's leader, and cannot reach this node, or are all refused there.
     NoListener,
 }
 
@@ -496,6 +496,11 @@ impl Conditions {
         self.of(node).is_some_and(|it| {
             it.disk == DiskCondition::Sound && !it.has(kind, Obstacle::NoListener)
         })
+    }
+
+    /// Whether any peer could lead the groups of `kind`.
+    pub fn has_peer_that_could_lead(&self, kind: &str) -> bool {
+        self.peers.keys().any(|node| self.could_lead(*node, kind))
     }
 
     /// Whether `node` has a stalled disk, starts no replicas, lacks any service's listener, or is the worse end of a faulty link.

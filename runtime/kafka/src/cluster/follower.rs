@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use polyraft::{GroupHandle, LogIndex, Obstacle, ReadError, Role};
+use polyraft::{GroupHandle, LogIndex, ReadError, Role};
 use prost::Message;
 use tokio::time::{sleep, timeout};
 
 use super::machine::{Command, PutBroker, Rows};
-use super::{Cluster, GROUPS_KIND, PARTITION_KIND, Shared};
+use super::{Cluster, Shared};
 
 /// After a call that has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -23,17 +23,8 @@ impl Cluster {
             self.publish(),
             self.renew_users(),
             self.warn_of_mismatches(),
-            self.report_listener()
+            self.report_obstacles()
         );
-    }
-
-    /// Clients must reach the leaders of partitions and of consumer groups, so a node without a listener should lead none.
-    async fn report_listener(&self) {
-        self.in_use().await;
-        let has_none = self.own.borrow().host.is_empty();
-        for kind in [PARTITION_KIND, GROUPS_KIND] {
-            self.node.fitness().set_obstacle(kind, Obstacle::NoListener, has_none);
-        }
     }
 
     /// Waits until the internal topic exists.

@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 use super::{CLUSTER_KIND, CLUSTER_VERSION, Cluster, GROUPS_KIND, Shared, Unavailable};
 
 /// Longest that a caller waits for an internal topic.
-const READY_MAX: Duration = Duration::from_secs(10);
+pub(super) const READY_MAX: Duration = Duration::from_secs(10);
 /// Longest that the first client waits for the addresses of the other nodes.
 const ADDRESSES_MAX: Duration = Duration::from_secs(2);
 /// Between two looks at the cluster version, or for a topic.
@@ -30,11 +30,18 @@ struct Internal {
 const SHARED: Internal = Internal { name: "__kafka_cluster", kind: CLUSTER_KIND, partitions: 1 };
 const GROUPS: Internal = Internal { name: "__consumer_offsets", kind: GROUPS_KIND, partitions: 16 };
 
+impl Unavailable {
+    /// The brokers and users were not read in time.
+    pub(super) fn unread() -> Self {
+        Self(format!("no replica of the topic {} answers", SHARED.name))
+    }
+}
+
 impl Cluster {
     /// Waits until every node has this service, and this one has read the brokers and the users.
     ///
     /// # Errors
-    /// That takes more than ten seconds, or the node was removed.
+    /// That takes more than ten seconds, their topic is lost, or the node was removed.
     pub async fn ready(&self) -> Result<(), Unavailable> {
         if self.node.is_removed() {
             return Err(Unavailable("it was removed from the cluster".into()));
@@ -46,9 +53,10 @@ impl Cluster {
             return Err(Unavailable("it is cut off from its cluster".into()));
         }
         self.ensure(&SHARED).await?;
+        self.check_not_lost()?;
         let mut shared = self.shared.subscribe();
         if timeout(READY_MAX, shared.wait_for(|it| it.is_read)).await.is_err() {
-            return Err(Unavailable(format!("no replica of the topic {} answers", SHARED.name)));
+            return Err(Unavailable::unread());
         }
         let live = self.live_nodes();
         let has_all = |it: &Shared| live.iter().all(|node| it.brokers.contains_key(&node.get()));
@@ -77,6 +85,34 @@ impl Cluster {
     pub(super) async fn shared_group(&self) -> Result<GroupHandle, Unavailable> {
         let group = self.node.partition(&self.ensure(&SHARED).await?, 0);
         group.ok_or_else(|| Unavailable(format!("the topic {} has not started", SHARED.name)))
+    }
+
+    pub(super) fn has_shared_topic(&self) -> bool {
+        self.existing(&SHARED).is_some()
+    }
+
+    /// Waits until the first client has had it created.
+    pub(super) async fn await_shared_topic(&self) {
+        loop {
+            let mut changes = self.node.watch_metadata(self.node.metadata().revision());
+            if self.has_shared_topic() {
+                return;
+            }
+            if changes.next().await.is_err() {
+                sleep(REGISTRY_POLL).await;
+            }
+        }
+    }
+
+    /// Fails if a recovery or a removal has given up the last replica of the brokers and users.
+    pub(super) fn check_not_lost(&self) -> Result<(), Unavailable> {
+        let (name, registry) = (SHARED.name, self.node.metadata());
+        match self.existing(&SHARED).is_some_and(|topic| registry.partition(&topic, 0).is_none()) {
+            true => Err(Unavailable(format!(
+                "the topic {name} is lost; restore it from a backup, or use `polyraft cluster recreate`"
+            ))),
+            false => Ok(()),
+        }
     }
 
     pub(super) fn existing_shared_group(&self) -> Option<GroupHandle> {

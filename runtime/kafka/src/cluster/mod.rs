@@ -12,6 +12,7 @@ mod follower;
 mod internal_topics;
 mod machine;
 mod mismatches;
+mod obstacles;
 #[cfg(test)]
 pub mod testing;
 mod users;

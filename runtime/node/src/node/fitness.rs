@@ -98,6 +98,13 @@ impl Fitness<'_> {
         self.parts.directory.fitness.conditions().set_obstacle(kind, obstacle, is_present);
     }
 
+    /// Says why the service of `kind` refuses all its clients here, or with `None` that it serves them. This sets or clears
+    /// [`Obstacle::NoListener`]. [`Node::unready`] has the reason while a peer lacks that obstacle: if no node does better, a load
+    /// balancer must keep them all for the other services.
+    pub fn set_refusal(self, kind: &str, why: Option<&str>) {
+        self.parts.directory.fitness.set_refusal(kind, why);
+    }
+
     /// Tells all nodes which groups with replicas here have reached a quota of their service. The verdict on those that this
     /// node leads is then [`Outage::AtQuota`]. Each call replaces the one before, and the first 4,096 groups count.
     pub fn set_at_quota(self, groups: &[GroupId]) {
