@@ -18,16 +18,17 @@ const TROUBLES: [&str; 6] =
 pub(super) fn topics(list: &TopicList) -> String {
     let mut table =
         Table::new(["topic", "kind", ">epoch", ">partitions", ">min-in-sync", "state", "spread"]);
-    for TopicSummary { name, kind, epoch, spread, min_in_sync, counts, .. } in &list.topics {
+    for topic in &list.topics {
+        let TopicSummary { name, kind, epoch, spread, min_in_sync, counts, missing, .. } = topic;
         let [epoch, partitions, min] =
-            [epoch.to_string(), (counts.groups + counts.lost).to_string(), min_in_sync.to_string()];
+            [epoch.to_string(), (counts.groups + missing).to_string(), min_in_sync.to_string()];
         table.push([
             name.clone(),
             kind.clone(),
             epoch,
             partitions,
             min,
-            state(counts),
+            state_of_topic(topic),
             flags(spread),
         ]);
     }
@@ -58,7 +59,7 @@ pub(super) fn topic(view: &TopicView, has_lag: bool) -> String {
             "missing partitions: {missing}; restore them from a backup, or use `polyraft cluster recreate`\n"
         );
     }
-    text += &format!("partitions: {}, {}\n\n", counts.groups, state(counts));
+    text += &format!("partitions: {}, {}\n\n", counts.groups, state_of_topic(&view.topic));
     text += &groups("partition", view.partitions.iter().map(|partition| &partition.state));
     if let Some(next) = view.partitions.last().map(|last| last.index as usize + 1) {
         text += &more(counts.groups.saturating_sub(next), &format!(": give --from {next}"));
@@ -89,8 +90,12 @@ pub(super) fn balance(view: &BalanceView) -> String {
             [it.weight as usize, it.replicas, it.out_of_sync, it.leaders].map(|n| n.to_string());
         table.push([it.node.to_string(), zone, rack, state, weight, replicas, behind, leaders]);
     }
-    let mut text =
-        format!("{}\ngroups: {}, {}\n", table.text(), view.counts.groups, state(&view.counts));
+    let mut text = format!(
+        "{}\ngroups: {}, {}\n",
+        table.text(),
+        view.counts.groups,
+        state(&view.counts, view.counts.lost)
+    );
     if !view.groups.is_empty() {
         text += &format!("\n{}{}", groups("group", view.groups.iter()), more(view.more, ""));
     }
@@ -162,12 +167,17 @@ fn nodes(nodes: &AssignmentView) -> String {
     text
 }
 
-fn state(counts: &Counts) -> String {
+/// A node of release 0.1.2 counts lost partitions only as `missing`.
+fn state_of_topic(topic: &TopicSummary) -> String {
+    state(&topic.counts, topic.missing)
+}
+
+fn state(counts: &Counts, lost: usize) -> String {
     let found = counts
         .troubles()
         .into_iter()
         .zip(TROUBLES)
-        .chain([(counts.damaged, "damaged"), (counts.lost, "lost")])
+        .chain([(counts.damaged, "damaged"), (lost, "lost")])
         .filter(|(count, _)| *count > 0);
     let text = wording::list(found.map(|(count, word)| format!("{count} {word}")), ", ");
     if text.is_empty() { "healthy".to_owned() } else { text }
@@ -201,4 +211,21 @@ fn more(count: usize, advice: &str) -> String {
 
 fn cell(text: &str) -> String {
     or_unknown(Some(text).filter(|text| !text.is_empty()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lost_partition_shows_whichever_release_answers() {
+        let mut counts = serde_json::to_value(Counts::default()).unwrap();
+        counts["groups"] = 2.into();
+        counts.as_object_mut().unwrap().remove("lost");
+        let of_older_node = serde_json::json!({
+            "name": "t", "kind": "kafka", "epoch": 1, "group_prefix": "", "spread": {},
+            "min_in_sync": 2, "counts": counts, "missing": 1,
+        });
+        assert_eq!(state_of_topic(&serde_json::from_value(of_older_node).unwrap()), "1 lost");
+    }
 }
