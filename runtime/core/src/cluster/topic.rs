@@ -108,6 +108,14 @@ impl Default for TopicConfig {
 }
 
 impl TopicConfig {
+    /// Ends the growth of the topic `name` by [`Self::voters_max`], since a caller has chosen its number of voters.
+    #[doc(hidden)]
+    pub fn keep_voters(&mut self, name: &str) {
+        // Without a limit, a service would give its internal topic the default one again.
+        let is_internal = name.starts_with("__");
+        self.voters_max = self.voters_max.filter(|_| is_internal).and(Some(self.spread.voters));
+    }
+
     /// Drops what some replicas of the registry would drop in a cluster of this version.
     pub(crate) fn restrict_to(&mut self, version: u32) {
         if version < super::cluster_version::WITH_MOMENTS {

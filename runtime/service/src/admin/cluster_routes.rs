@@ -270,6 +270,9 @@ async fn remove_node(node: &Node, id: NodeId, is_dead: bool, options: ChangeOpti
     })
 }
 
+/// The cluster version from which a group remembers how many voters it has asked for.
+const WITH_VOTERS_ASKED: u32 = 13;
+
 /// A warning about the keyspaces on named nodes that a removal leaves with fewer replicas, if there are any.
 fn shrunk(before: &Registry, health: &ClusterHealth, removal: Change, is_forced: bool) -> String {
     let mut after = before.clone();
@@ -287,10 +290,14 @@ fn shrunk(before: &Registry, health: &ClusterHealth, removal: Change, is_forced:
                 (wording::label_in(before, *id)?, wording::nodes(&kept), old.len());
             (new.len() < had).then(|| format!("{label}: {} of {had} replicas, on {on}", kept.len()))
         });
+    let cure = match before.version() >= WITH_VOTERS_ASKED {
+        true => "add a node",
+        false => "add a node and move them there",
+    };
     match wording::lines(lines).as_str() {
         "" => String::new(),
         lines => format!(
-            "warning: no spare node takes its place, so these keep fewer replicas until you add a node:\n{lines}"
+            "warning: no spare node takes its place, so these keep fewer replicas until you {cure}:\n{lines}"
         ),
     }
 }

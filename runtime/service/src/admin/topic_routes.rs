@@ -142,7 +142,11 @@ async fn attempt(
         }
         TopicChange::Alter { epoch, config } => {
             let topic = find(registry, name, epoch)?;
-            let config = config.apply(topic.config().clone()).map_err(conflict)?;
+            let has_voters = config.spread.voters.is_some();
+            let mut config = config.apply(topic.config().clone()).map_err(conflict)?;
+            if has_voters {
+                config.keep_voters(name);
+            }
             kinds.check(topic.kind(), registry, TopicAction::Alter(&config)).map_err(conflict)?;
             changed(node, "", node.alter_topic(topic.id(), topic.epoch(), config).await).await?
         }

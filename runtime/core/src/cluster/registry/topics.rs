@@ -107,11 +107,7 @@ impl TopicDraft {
         if config.voters_max == topic.config.voters_max
             && config.spread.voters != topic.config.spread.voters
         {
-            // A service would give its internal topic the default limit again.
-            config.voters_max = config
-                .voters_max
-                .filter(|_| topic.name.starts_with("__"))
-                .and(Some(config.spread.voters));
+            config.keep_voters(&topic.name);
         }
         // The default would rise before the new voters are there.
         if topic.config.spread.voters == 1 && config.spread.voters > 1 {
