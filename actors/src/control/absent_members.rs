@@ -12,9 +12,9 @@ use polyraft_core::cluster::reconciler::Progress;
 use polyraft_core::entry::Member;
 use polyraft_core::ids::{NodeId, ReplicaId};
 use polyraft_core::mutation::Mutation;
-use polyraft_core::ports::Contact;
 use polyraft_core::status::GroupStatus;
 
+use crate::control::maintenance::is_connected;
 use crate::control::survey;
 use crate::directory::fitness::kind_of;
 use crate::node::node_parts::NodeParts;
@@ -31,7 +31,7 @@ impl<'a> AbsentMembers<'a> {
         Self { parts, inventories: BTreeMap::new() }
     }
 
-    /// Marks those of the group with this `status` as inactive.
+    /// Marks those of the group with this `status` as inactive, and drops the learners on nodes that are down.
     pub async fn mark(&mut self, status: &GroupStatus, led: &mut BTreeMap<ReplicaId, Progress>) {
         for (&replica, progress) in led.iter_mut().filter(|(_, it)| it.is_active) {
             let member = status.configuration.node_of(replica).map(|node| Member { replica, node });
@@ -42,13 +42,17 @@ impl<'a> AbsentMembers<'a> {
                 None => false,
             };
         }
+        let configuration = &status.configuration;
+        let runs = |replica| {
+            configuration.node_of(replica).is_some_and(|node| is_connected(self.parts, node))
+        };
+        led.retain(|id, progress| progress.is_active || configuration.is_voter(*id) || runs(*id));
     }
 
     fn is_sound(&self, node: NodeId) -> bool {
         let parts = self.parts;
         let is_late = parts.unheard_peers().contains(&node);
-        let is_connected =
-            node == parts.node || parts.transport.contact(node) == Contact::Connected;
+        let is_connected = is_connected(parts, node);
         let conditions = parts.directory.fitness.conditions();
         // Links that are all as bad stop no change.
         let has_worse_links =

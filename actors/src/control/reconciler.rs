@@ -481,14 +481,6 @@ async fn local_node(parts: &NodeParts, registry: &Registry) -> LocalNode {
             }
             if let Some(led) = &mut led {
                 absent.mark(&status, led).await;
-                let runs = |replica| {
-                    configuration
-                        .node_of(replica)
-                        .is_some_and(|it| maintenance::is_connected(parts, it))
-                };
-                led.retain(|id, progress| {
-                    progress.is_active || configuration.is_voter(*id) || runs(*id)
-                });
             }
         }
         let replica = status.replica;
