@@ -359,17 +359,21 @@ async fn a_repeated_replacement_keeps_new_writes_and_only_the_next_deletes_them(
 async fn a_backup_during_an_interrupted_replacement_is_not_taken_for_its_source() {
     let (cluster, dir) = (start(3).await, tempfile::tempdir().unwrap());
     let (node, replacing) = (cluster.node(1), restoring(|it| it.replace = true));
+    write(node, "idle", "a").await;
     write(node, "jobs", "a").await;
     let first = node.backup(&dir, BackupOptions::default()).await.unwrap().dir;
-    interrupt(node, dir.path(), replacing.clone(), "replicating").await;
+    write(node, "jobs", "x").await;
+    // It shares the file of the idle group with the first.
+    let unwanted = node.backup(&dir, BackupOptions::default()).await.unwrap().dir;
+    interrupt(node, &first, replacing.clone(), "replicating").await;
     write(node, "jobs", "b").await;
     let second = node.backup(&dir, BackupOptions::default()).await.unwrap().dir;
     write(node, "jobs", "c").await;
 
     let refused = refusal(node, dir.path(), replacing.clone()).await;
     let is_named = |dir: &Path| refused.contains(dir.to_str().unwrap());
-    assert!(is_named(&first) && is_named(&second), "{refused}");
-    assert_eq!(node.restore(&first, replacing.clone()).await.unwrap().skipped, ["jobs"]);
+    assert!(is_named(&first) && is_named(&second) && !is_named(&unwanted), "{refused}");
+    assert_eq!(node.restore(&first, replacing.clone()).await.unwrap().skipped, ["idle", "jobs"]);
     assert_eq!(read(node, "jobs").await, "abc");
     assert_eq!(node.restore(&dir, replacing).await.unwrap().backup.dir, second);
     assert_eq!(read(node, "jobs").await, "ab");

@@ -69,8 +69,10 @@ fn a_registry_that_is_lost_before_it_has_grown_is_reported_and_the_data_is_saved
         let health = survivor.health().await;
         assert!(health.registry.is_none() && !health.groups[&REGISTRY_GROUP].has_quorum);
         assert!(!survivor.unready().is_empty());
-        let taken = survivor.backup(&dir, BackupOptions::default()).await.unwrap().manifest;
-        assert!(!taken.is_complete() && taken.missing[0].title == "(registry)", "{taken:?}");
+        let taken = survivor.backup(&dir, BackupOptions::default()).await.unwrap();
+        assert_eq!(taken.manifest.missing[0].title, "(registry)");
+        let refused = survivor.restore(&dir, RestoreOptions::default()).await.unwrap_err();
+        assert!(refused.to_string().contains("no replica of the registry"), "{refused}");
         cluster.stop().await;
 
         let cluster = start(&[1, 2, 3]).await;
@@ -79,10 +81,18 @@ fn a_registry_that_is_lost_before_it_has_grown_is_reported_and_the_data_is_saved
         }
         let new = cluster.node(1);
         new.api.ready(DEADLINE).await.unwrap();
+        let mut pruning = BackupOptions::default();
+        pruning.keep = 1.try_into().ok();
+        let hiding = new.api.backup(&dir, pruning.clone()).await.unwrap_err();
+        assert!(hiding.to_string().contains("is not restored"), "{hiding}");
         let mut options = RestoreOptions::default();
         options.accept_missing = true;
         new.api.restore(&dir, options).await.unwrap();
         assert_eq!(counts(&new.read(GROUP, Bytes::new(), DEADLINE).await.unwrap()), [(1, 1)]);
+        // Backups are named by their time, and this cluster's clock has begun anew.
+        sleep(Duration::from_secs(60)).await;
+        new.api.backup(&dir, pruning).await.unwrap();
+        assert!(taken.dir.exists());
         cluster.stop().await;
     });
 }

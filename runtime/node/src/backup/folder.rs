@@ -185,7 +185,8 @@ fn check_continued(above: &Path, registry: &Registry) -> Result<(), BackupError>
         BTreeSet::from_iter(present.chain(of.given_up()).filter(|(_, data)| *data != 0))
     };
     let earlier = directories(&files::read_registry(&last).unwrap_or_default());
-    if earlier.is_empty() || !earlier.is_disjoint(&directories(registry)) {
+    let is_of_single_node = earlier.is_empty() && !last.manifest.lacks_registry();
+    if is_of_single_node || !earlier.is_disjoint(&directories(registry)) {
         return Ok(());
     }
     let is_restored =

@@ -79,11 +79,18 @@ pub(super) fn choose(dir: &Path, asked: &[String]) -> Result<Backup, BackupError
     Ok(best)
 }
 
-/// The newest readable backup below `dir` that has a group's file with this `source`.
-pub(super) fn with_source(dir: &Path, source: u64) -> Result<Option<PathBuf>, BackupError> {
-    let mut all = folder::backups(dir)?.into_iter().filter_map(|dir| folder::read(dir).ok());
-    let has_it = |it: &Backup| it.manifest.groups.iter().any(|group| group.source() == source);
-    Ok(all.find(has_it).map(|it| it.dir))
+/// The readable backups below `dir` that have all these groups, each given by its name and source. An unchanged group has
+/// one source in several backups.
+pub(super) fn with_sources(
+    dir: &Path,
+    sources: &BTreeSet<(String, u64)>,
+) -> Result<Vec<PathBuf>, BackupError> {
+    let all = folder::backups(dir)?.into_iter().filter_map(|dir| folder::read(dir).ok());
+    let has_all = |backup: &Backup| {
+        let groups = backup.manifest.groups.iter();
+        sources.is_subset(&groups.map(|it| (it.name.clone(), it.source())).collect())
+    };
+    Ok(all.filter(has_all).map(|it| it.dir).collect())
 }
 
 /// The titles of the partitions that a backup was not asked for, although it has others of their topics.
@@ -128,6 +135,11 @@ impl Walk {
     /// Why the next backup must stay, however many later ones there are.
     fn protects(&mut self, backup: &Backup) -> Option<&'static str> {
         let Ok(registry) = files::read_registry(backup) else { return Some(UNREADABLE) };
+        if backup.manifest.lacks_registry() {
+            return Some(
+                "it was taken without a registry, so it may be all that is left of its cluster",
+            );
+        }
         let given_up = BTreeSet::from_iter(registry.given_up());
         let directories =
             BTreeSet::from_iter(registry.nodes().values().map(|it| it.data).filter(|it| *it != 0));

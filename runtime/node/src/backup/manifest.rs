@@ -12,6 +12,8 @@ use super::BackupError;
 use super::files::failed;
 
 pub(super) const FILE: &str = "manifest.json";
+/// Stands for the registry among the groups that a backup lacks.
+pub(super) const REGISTRY_TITLE: &str = "(registry)";
 /// Raised when an earlier build would misread a backup.
 const FORMAT: u64 = 2;
 /// More than a million groups take.
@@ -167,6 +169,11 @@ struct Head {
 }
 
 impl Manifest {
+    /// Whether its cluster had a registry, of which no replica answered.
+    pub(super) fn lacks_registry(&self) -> bool {
+        self.missing.iter().any(|it| it.title == REGISTRY_TITLE)
+    }
+
     /// Whether it has every group of its cluster, each with every acknowledged write.
     pub fn is_complete(&self) -> bool {
         self.is_of_all_groups

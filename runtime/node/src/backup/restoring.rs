@@ -51,7 +51,7 @@ pub async fn restore(
     let restorations = described(&groups, &registry, &options)?;
     if backup.dir != dir {
         let present = codec::decode_registry(&present).unwrap_or_default();
-        check_no_other_restore(&present, &restorations, dir, &backup).await?;
+        check_no_other_restore(&present, &groups, &restorations, dir, &backup.dir).await?;
     }
     let meter = Meter::new("verifying", groups.len(), u64::MAX, &options.progress);
     let checks = each(groups.clone(), AT_ONCE, |group| {
@@ -98,24 +98,32 @@ pub async fn restore(
 /// is that one, and a restore from it would delete the later writes to the groups that were filled.
 async fn check_no_other_restore(
     present: &Registry,
+    groups: &[SavedGroup],
     restorations: &[Restoration],
     above: &Path,
-    chosen: &Backup,
+    chosen: &Path,
 ) -> Result<(), BackupError> {
-    let other_source = |it: &Restoration| {
+    let open_source = |it: &Restoration| {
         let (source, _) = present.open_restore(present.group_named(it.name())?)?;
-        (source > NO_SOURCE && source != it.source()).then(|| (it.title(), source))
+        (source > NO_SOURCE).then_some(source)
     };
-    let Some((title, source)) = restorations.iter().find_map(other_source) else { return Ok(()) };
+    let is_of_other = |it: &&Restoration| open_source(it).is_some_and(|open| open != it.source());
+    let Some(title) = restorations.iter().find(is_of_other).map(Restoration::title) else {
+        return Ok(());
+    };
+    let begun = groups.iter().zip(restorations);
+    let sources =
+        begun.filter_map(|(saved, it)| Some((saved.name.clone(), open_source(it)?))).collect();
     let dir = above.to_owned();
-    let earlier = blocking(move || history::with_source(&dir, source)).await?;
-    let earlier = earlier.map_or("a backup elsewhere".to_owned(), |it| it.display().to_string());
+    let earlier = blocking(move || history::with_sources(&dir, &sources)).await?;
+    let earlier = Vec::from_iter(earlier.iter().map(|it| it.display().to_string()));
+    let earlier = if earlier.is_empty() { "another backup".into() } else { earlier.join(" or ") };
     Err(BackupError::Unfit {
         dir: above.to_owned(),
         why: format!(
             "the restore of {title:?} from {earlier} is unfinished; nothing has changed. Name that backup to go on with it, \
              or {} to begin anew",
-            chosen.dir.display()
+            chosen.display()
         ),
     })
 }

@@ -24,10 +24,10 @@ use polyraft_core::maintenance::proto::{
     KnownFile, OpenBackup, OpenPass, PassEnd, ReadBackup, Version, WriteRestore,
 };
 
+use super::manifest::REGISTRY_TITLE;
 use super::targets::{begin, look};
 use super::transfer::{
-    Catalogue, Cluster, Moment, Opened, Pass, PassKind, REGISTRY_TITLE, Request, json, label,
-    parsed,
+    Catalogue, Cluster, Moment, Opened, Pass, PassKind, Request, json, label, parsed,
 };
 use crate::node::Node;
 
@@ -92,7 +92,7 @@ async fn catalogue(node: &Node) -> Outcome<Bytes> {
     let lacks_registry = health.registry.is_none() && node.has_registry();
     if lacks_registry && node.parts().clock.now().since_start() < REGISTRY_WAIT {
         return Err(Unavailable(format!(
-            "node {} has not read the registry: ask another node",
+            "node {} has just started, and has not read the registry: try again in {REGISTRY_WAIT:?}, or ask another node",
             node.id()
         )));
     }

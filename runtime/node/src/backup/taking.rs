@@ -21,7 +21,7 @@ use super::files::blocking;
 use super::folder::{Unfinished, unfit};
 use super::group_copy::{GroupCopy, Run};
 use super::transfer::{
-    self, Catalogue, Cluster, Meter, Moment, PassKind, RETRY_MAX, Request, each,
+    self, Catalogue, Cluster, Meter, Moment, PassKind, RETRY_MAX, Request, WITHOUT_REGISTRY, each,
 };
 use super::{
     Backup, BackupError, BackupOptions, FIRST_SETTING, Manifest, MissingGroup, RATE_MIN,
@@ -42,8 +42,6 @@ const ROUND_MAX: Duration = Duration::from_secs(5);
 const CATCH_UPS_MAX: usize = 3;
 /// Between two signs to the nodes that the backup goes on.
 const RENEWAL: Duration = Duration::from_secs(3);
-
-const WITHOUT_REGISTRY: &str = "no replica of the registry answers this node, so it can save only its own groups outside of topics";
 
 /// A backup under way.
 struct Taking<C> {
@@ -71,7 +69,7 @@ pub async fn take(
         )));
     }
     let began_ms = cluster.now_ms();
-    let (catalogue, registry) = transfer::catalogue(cluster).await?;
+    let (catalogue, registry) = transfer::catalogue_so_far(cluster).await?;
     let meter = Meter::new("copying", catalogue.select(&asked)?.len(), bytes_per_second, &progress);
     let (above, name, known) = (dir.to_owned(), catalogue.cluster.clone(), decoded(&registry));
     let opened = blocking(move || Unfinished::open(&above, (&name, &known), began_ms)).await;
@@ -228,7 +226,7 @@ impl<C: Cluster> Taking<C> {
             if !groups.is_empty() {
                 // If the node itself is gone, this fails, and the next run goes on.
                 let (now, _) =
-                    retried(RETRY_MAX, || transfer::catalogue(&self.run.cluster)).await?;
+                    retried(RETRY_MAX, || transfer::catalogue_so_far(&self.run.cluster)).await?;
                 let removed = &groups - &now.groups.iter().map(|(id, ..)| *id).collect();
                 self.copies.retain(|id, _| !removed.contains(id));
                 groups = &groups - &removed;
@@ -247,7 +245,7 @@ impl<C: Cluster> Taking<C> {
     }
 
     async fn read_catalogue(&mut self) -> Result<(), BackupError> {
-        let read = retried(RETRY_MAX, || transfer::catalogue(&self.run.cluster)).await?;
+        let read = retried(RETRY_MAX, || transfer::catalogue_so_far(&self.run.cluster)).await?;
         (self.catalogue, self.registry) = read;
         self.follow_catalogue().await
     }
@@ -307,7 +305,7 @@ async fn final_version(cluster: &impl Cluster, first: u32) -> u32 {
     if first >= NEWEST {
         return first;
     }
-    match transfer::catalogue(cluster).await {
+    match transfer::catalogue_so_far(cluster).await {
         Ok((catalogue, _)) => catalogue.cluster_version.max(first),
         Err(error) => {
             tracing::warn!(%error, "the cluster version is unknown: earlier releases may refuse this backup");

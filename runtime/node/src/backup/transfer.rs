@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use polyraft_actors::control::maintenance::{Outcome, Refused, retried};
+use polyraft_actors::control::maintenance::{Outcome, Refused, Unavailable, retried};
 pub use polyraft_core::cluster::registry::Restoration;
 use polyraft_core::cluster::registry::{Command, codec};
 pub use polyraft_core::maintenance::PART_BYTES_MAX;
@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
+use super::manifest::REGISTRY_TITLE;
 use super::{BackupError, Progress, ProgressHook, SavedGroup};
 
 /// How long a step is repeated while the cluster is unavailable: an election, or a restart of the node that is asked.
@@ -34,8 +35,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(20);
 /// What is read again of a group, beside four times its size, before it is given up.
 const REPEATED_BYTES_MAX: u64 = 1 << 30;
 
-/// Stands for the registry among the groups that a backup lacks.
-pub(super) const REGISTRY_TITLE: &str = "(registry)";
+/// Why the catalogue of a node that [lacks the registry](Catalogue::lacks_registry) is incomplete.
+pub(super) const WITHOUT_REGISTRY: &str = "no replica of the registry answers this node, so it knows only its own groups outside of topics";
 
 /// Answers requests.
 pub trait Cluster: Clone + Send + Sync + 'static {
@@ -300,6 +301,15 @@ pub(super) async fn insist(
 
 /// The catalogue, and the registry's bytes.
 pub(super) async fn catalogue(cluster: &impl Cluster) -> Outcome<(Catalogue, Bytes)> {
+    let (catalogue, registry) = catalogue_so_far(cluster).await?;
+    match catalogue.lacks_registry() {
+        true => Err(Unavailable(format!("{WITHOUT_REGISTRY}: ask another node"))),
+        false => Ok((catalogue, registry)),
+    }
+}
+
+/// The same for a backup, which saves what is left without a registry.
+pub(super) async fn catalogue_so_far(cluster: &impl Cluster) -> Outcome<(Catalogue, Bytes)> {
     let mut answer = cluster.ask(Request::Catalogue, Bytes::new()).await?;
     let line =
         answer.split_to(answer.iter().position(|byte| *byte == b'\n').map_or(0, |at| at + 1));
@@ -327,9 +337,10 @@ impl Catalogue {
             ));
         }
         if let Some(unknown) = asked.iter().find(|asked| !all.iter().any(|it| it.is_named(asked))) {
-            return Err(BackupError::Options(format!(
-                "the cluster has no group or topic {unknown:?}"
-            )));
+            return Err(BackupError::Options(match self.lacks_registry() {
+                true => format!("{unknown:?} cannot be saved: {WITHOUT_REGISTRY}"),
+                false => format!("the cluster has no group or topic {unknown:?}"),
+            }));
         }
         all.retain(|it| asked.is_empty() || asked.iter().any(|asked| it.is_named(asked)));
         Ok(all)
