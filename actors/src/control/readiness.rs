@@ -12,6 +12,7 @@
 
 use std::cell::LazyCell;
 use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
 
 use polyraft_core::cluster::registry::{
     GroupRecord, Placement, REGISTRY_GROUP, Registry, ReplicaState,
@@ -27,10 +28,15 @@ use crate::directory::{Directory, GroupCell};
 use crate::disk::log_writer_progress::STALL_MAX;
 use crate::node::node_parts::NodeParts;
 
+/// The time after a node's start by which its services know whether they refuse their clients.
+const SERVICES_REPORT_WITHIN: Duration = Duration::from_secs(15);
+
 /// Why the node is not ready, one line each; empty if it is.
 pub fn unready(parts: &NodeParts) -> Vec<String> {
     let mut reasons = reasons(parts, |_| true);
-    reasons.extend(parts.directory.fitness.own_refusals());
+    let mut peers = parts.peers();
+    peers.retain(|peer| parts.directory.beats.uptime(*peer) >= SERVICES_REPORT_WITHIN);
+    reasons.extend(parts.directory.fitness.refusals_beside(&peers));
     reasons
 }
 
@@ -72,7 +78,7 @@ fn reasons(parts: &NodeParts, counts: fn(GroupId) -> bool) -> Vec<String> {
         reasons.extend(arrival);
         if reasons.is_empty() && first_nodes::await_registry(parts) {
             reasons.push(
-                "the registry of this new cluster lacks its voters: all nodes must run".to_owned(),
+                "the registry of this new cluster lacks its voters: all nodes must run, with an empty directory where a disk is lost".to_owned(),
             );
         }
         reasons.extend(lone_start::is_waiting(parts).then(|| lone_start::REASON.to_owned()));

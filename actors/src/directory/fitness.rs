@@ -123,12 +123,11 @@ impl FitnessTable {
         self.conditions().set_obstacle(kind, Obstacle::NoListener, why.is_some());
     }
 
-    /// The reasons of the services whose clients a peer would serve.
-    pub(crate) fn own_refusals(&self) -> BTreeSet<String> {
+    /// The reasons of the services whose clients one of these `peers` would serve.
+    pub(crate) fn refusals_beside(&self, peers: &[NodeId]) -> BTreeSet<String> {
         let refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
-        let own =
-            refusals.iter().filter(|(kind, _)| self.conditions().has_peer_that_could_lead(kind));
-        own.map(|(_, why)| why.clone()).collect()
+        let is_served = |kind| peers.iter().any(|peer| self.conditions().could_lead(*peer, kind));
+        refusals.iter().filter(|(kind, _)| is_served(kind)).map(|(_, why)| why.clone()).collect()
     }
 
     pub(crate) fn detour_reads(&self) -> MutexGuard<'_, DetourReads> {

@@ -93,6 +93,8 @@ struct Questions {
 struct Peer {
     /// How full its disk is, by its last heartbeat.
     disk_percent: u32,
+    /// How long its process had run when it sent its last heartbeat.
+    uptime: Duration,
     /// Where it holds the cluster version, by its last heartbeat.
     hold_version: Option<u32>,
     /// To be sent with the next heartbeat.
@@ -124,6 +126,7 @@ impl Peer {
         let interval = |histogram| Interval { last: None, histogram };
         Self {
             disk_percent: 0,
+            uptime: Duration::ZERO,
             denied: Vec::new(),
             probes: Vec::new(),
             said: None,
@@ -202,6 +205,12 @@ impl NodeHeartbeats {
         self.table().as_ref().and_then(|it| it.peers.get(&peer)).map_or(0, |it| it.disk_percent)
     }
 
+    /// How long a peer's process had run when it sent its last heartbeat; zero if none has come.
+    pub(crate) fn uptime(&self, peer: NodeId) -> Duration {
+        let table = self.table();
+        table.as_ref().and_then(|it| it.peers.get(&peer)).map_or(Duration::ZERO, |it| it.uptime)
+    }
+
     fn table(&self) -> MutexGuard<'_, Option<Table>> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -265,6 +274,7 @@ impl NodeHeartbeats {
         peer.hold_version = frame.hold_version;
         peer.said = Some((frame.version, (frame.beat.data, frame.beat.life), frame.sequence));
         peer.disk_percent = frame.disk_percent;
+        peer.uptime = frame.beat.sent.since_start();
         let leads = |(group, term): &Lead| {
             directory.group(*group).is_some_and(|cell| {
                 cell.with_status(|s| {

@@ -498,11 +498,6 @@ impl Conditions {
         })
     }
 
-    /// Whether any peer could lead the groups of `kind`.
-    pub fn has_peer_that_could_lead(&self, kind: &str) -> bool {
-        self.peers.keys().any(|node| self.could_lead(*node, kind))
-    }
-
     /// Whether `node` has a stalled disk, starts no replicas, lacks any service's listener, or is the worse end of a faulty link.
     pub fn should_get_no_quorum(&self, node: NodeId) -> bool {
         let is_impaired = |said: &NodeCondition| {

@@ -99,8 +99,8 @@ impl Fitness<'_> {
     }
 
     /// Says why the service of `kind` refuses all its clients here, or with `None` that it serves them. This sets or clears
-    /// [`Obstacle::NoListener`]. [`Node::unready`] has the reason while a peer lacks that obstacle: if no node does better, a load
-    /// balancer must keep them all for the other services.
+    /// [`Obstacle::NoListener`]. [`Node::unready`] has the reason while a peer that has run for 15 s lacks that obstacle. If no node
+    /// does better, a load balancer must keep them all for the other services.
     pub fn set_refusal(self, kind: &str, why: Option<&str>) {
         self.parts.directory.fitness.set_refusal(kind, why);
     }
