@@ -576,7 +576,7 @@ impl Conditions {
         self.outage_without(led, (kind, min_in_sync), &BTreeSet::new())
     }
 
-    /// The same if the replicas on the nodes `stopped` were out of sync. The leader stays as it is.
+    /// The same if the replicas on the nodes `stopped` were out of sync. If the leader is among them, the best other voter leads.
     pub fn outage_without(
         &self,
         led: Option<&Leadership>,
@@ -605,13 +605,17 @@ impl Conditions {
         let is_faulty = |one, other| self.is_broken(one, other) || self.is_slow(one, other);
         let reach = |node| counted().filter(|it| !is_faulty(node, it.node)).count();
         let voters = counted().count();
-        if stopped.contains(&leader)
-            && voters >= needed
-            && counted().all(|it| reach(it.node) < needed)
-        {
-            return Some(Outage::NoLeader);
+        if voters < needed {
+            return Some(Outage::TooFewInSync { voters, needed });
         }
-        (voters < needed).then_some(Outage::TooFewInSync { voters, needed })
+        if !stopped.contains(&leader) {
+            return None;
+        }
+        let successors = || counted().map(|it| it.node).filter(|node| reach(*node) >= needed);
+        let Some(leader) = successors().next() else { return Some(Outage::NoLeader) };
+        successors()
+            .all(|node| self.has_obstacle(node, kind, Obstacle::NoListener))
+            .then_some(Outage::NoListener { leader })
     }
 
     /// Those of this node's impairments that its heartbeats show.

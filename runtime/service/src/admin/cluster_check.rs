@@ -72,7 +72,7 @@ pub(crate) async fn check(
     }
 }
 
-/// Lines if groups that take writes now would not without the nodes `stopped`, since others have full disks or broken links.
+/// Lines if groups that take writes now would not without the nodes `stopped`, since others have full disks, broken links or no listener.
 fn outages_without(
     node: &Node,
     groups: impl Iterator<Item = GroupId>,
@@ -80,7 +80,7 @@ fn outages_without(
 ) -> String {
     let fitness = node.fitness();
     let mut full = BTreeSet::new();
-    let (mut without_space, mut without_leader) = (0, 0);
+    let (mut without_space, mut without_leader, mut without_listener) = (0, 0, 0);
     for group in groups.filter(|group| !stopped.is_empty() && fitness.commits(*group)) {
         match fitness.outage_without(group, stopped) {
             Some(Outage::NoSpace { nodes, .. }) => {
@@ -88,12 +88,17 @@ fn outages_without(
                 full.extend(nodes.into_iter().map(NodeId::get));
             }
             Some(Outage::NoLeader) => without_leader += 1,
+            Some(Outage::NoListener { .. }) => without_listener += 1,
             _ => {}
         }
     }
     let lines = [
         (format!("refuse writes, with full disks on {}", wording::nodes(&full)), without_space),
         ("stop, as links between their other nodes are broken or slow".to_owned(), without_leader),
+        (
+            "lose their clients, as none of their other nodes serves those".to_owned(),
+            without_listener,
+        ),
     ];
     let lines = lines.into_iter().filter(|(_, count)| *count > 0);
     lines.map(|(what, count)| format!("  groups would {what}: {count}\n")).collect()

@@ -230,6 +230,22 @@ fn a_listener_counts_before_free_space_and_only_for_its_kind() {
 }
 
 #[test]
+fn a_group_cannot_do_without_its_last_voter_in_sync_that_has_a_listener() {
+    use SyncState::*;
+    let mut nodes = Nodes::new(3);
+    let without = |nodes: &mut Nodes, stopped, states| {
+        nodes.pass(200);
+        nodes.at(1).outage_without(Some(&led_by(1, states)), (KIND, 1), &[id(stopped)].into())
+    };
+    nodes.at(2).set_obstacle(KIND, Obstacle::NoListener, true);
+    assert_eq!(without(&mut nodes, 1, [InSync; 3]), None);
+    assert!(without(&mut nodes, 1, [InSync, InSync, CatchingUp]).is_some());
+    nodes.at(3).set_obstacle(KIND, Obstacle::NoListener, true);
+    assert_eq!(without(&mut nodes, 1, [InSync; 3]), Some(Outage::NoListener { leader: id(2) }));
+    assert_eq!(without(&mut nodes, 3, [InSync; 3]), None);
+}
+
+#[test]
 fn a_full_replica_falls_behind_only_while_writes_go_on_without_it() {
     use SyncState::*;
     let (mut nodes, led) = (Nodes::new(3), led_by(1, [InSync; 3]));
