@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use polyraft_core::cluster::cluster_version::{NEWEST, WITH_CHECKS, WITH_DIGESTS};
 use polyraft_core::cluster::health::{ClusterHealth, HeldReplica, Inventory, Survey};
+use polyraft_core::cluster::registry::{REGISTRY_GROUP, REGISTRY_NAME};
 use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::ports::Contact;
 use polyraft_core::wire::registry_wire::RegistryBody;
@@ -52,14 +53,13 @@ pub async fn survey(parts: &Arc<NodeParts>) -> ClusterHealth {
     ClusterHealth::from(Survey {
         node: parts.node,
         has_joined: registry_client::knows_cluster(parts) && parts.fencing.of_node().is_none(),
-        has_registry,
         registry: parts.registry_view().newest(),
         is_confirmed,
         age: parts.registry_view().age(),
         known: known.collect(),
         versions,
         new_disks: parts.new_disks().iter().map(|lost| lost.peer).collect(),
-        names: names.collect(),
+        names: names.chain(has_registry.then(|| (REGISTRY_GROUP, REGISTRY_NAME.into()))).collect(),
         inventories: asked.join_all().await.into_iter().flatten().chain([own]).collect(),
     })
 }

@@ -86,8 +86,6 @@ pub struct Survey {
     pub node: NodeId,
     /// Whether it belongs to a cluster: a node with an empty directory may know nothing yet, and a fenced one knows the past.
     pub has_joined: bool,
-    /// Whether it knows that its cluster has a registry. It may not have read that since its start.
-    pub has_registry: bool,
     /// The newest registry that it has.
     pub registry: Option<Arc<Registry>>,
     /// Whether a quorum has confirmed that just now.
@@ -102,7 +100,7 @@ pub struct Survey {
     pub new_disks: BTreeSet<NodeId>,
     /// What the nodes have answered, itself included.
     pub inventories: BTreeMap<NodeId, Inventory>,
-    /// The names of its own groups.
+    /// The names of its own groups, and that of the registry if it knows that its cluster has one.
     pub names: BTreeMap<GroupId, Arc<str>>,
 }
 
@@ -219,7 +217,7 @@ impl From<Survey> for ClusterHealth {
                 let held = survey.inventories.values().flat_map(|node| node.replicas.keys());
                 let mut held: BTreeSet<GroupId> = held.copied().collect();
                 // If no node that answers has a replica, it lacks its quorum like any other group.
-                held.extend(survey.has_registry.then_some(REGISTRY_GROUP));
+                held.extend(survey.names.contains_key(&REGISTRY_GROUP).then_some(REGISTRY_GROUP));
                 groups.extend(held.into_iter().map(|id| (id, survey.group(id, None))));
             }
         }
