@@ -34,7 +34,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 pub use manifest::{Manifest, MissingGroup, SavedGroup};
-pub(crate) use manifest::{check_unambiguous, is_named};
+pub(crate) use manifest::{REGISTRY_TITLE, check_unambiguous, is_named};
 #[doc(hidden)]
 pub use restoring::{import, recreate, restore};
 #[doc(hidden)]

@@ -12,7 +12,7 @@ use polyraft::{
     ApplyContext, ApplyError, FeedError, GroupHandle, LocalCluster, LogIndex, Node, Response,
     State, StateMachine, TopicSpec,
 };
-use polyraft_tests::harness::cluster::wait_until;
+use polyraft_tests::harness::cluster::{Cluster, Shape, wait_until};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
@@ -353,6 +353,29 @@ async fn a_repeated_replacement_keeps_new_writes_and_only_the_next_deletes_them(
     node.restore(&dir, replacing).await.unwrap();
     assert_eq!(read(node, "jobs").await, "a");
     cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_unfinished_replacement_is_not_repeated_in_a_cluster_that_keeps_no_notes() {
+    let shape = Shape::new(3, 1).settings(|it| it.hold_version = Some(10));
+    let mut cluster = Cluster::prepare(shape, Arc::new(|_, _| Box::new(Text))).await;
+    cluster.start_all().await;
+    let (node, dir) = (cluster.node(1), tempfile::tempdir().unwrap());
+    let replacing = restoring(|it| it.replace = true);
+    write(node, "jobs", "a").await;
+    write(node, "other", "a").await;
+    node.backup(&dir, BackupOptions::default()).await.unwrap();
+    write(node, "jobs", "b").await;
+    interrupt(node, dir.path(), replacing.clone(), "deleting earlier replicas").await;
+    node.restore(&dir, restoring(|it| it.groups = vec!["jobs".into()])).await.unwrap();
+    write(node, "jobs", "c").await;
+
+    let refused = refusal(node, dir.path(), replacing.clone()).await;
+    assert!(refused.contains("Below cluster version 13"), "{refused}");
+    assert_eq!(node.restore(&dir, RestoreOptions::default()).await.unwrap().skipped, ["jobs"]);
+    assert_eq!([read(node, "jobs").await, read(node, "other").await], ["ac", "a"]);
+    node.restore(&dir, replacing).await.unwrap();
+    assert_eq!((read(node, "jobs").await, node.cluster_version()), ("a".into(), 10));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

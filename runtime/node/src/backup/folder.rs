@@ -21,6 +21,7 @@ use rustix::fs::FlockOperation::{NonBlockingLockExclusive, Unlock};
 
 use super::files::{self, REGISTRY_FILE, failed, sync};
 use super::group_files::{chunks_path, part_path};
+use super::transfer::WITHOUT_REGISTRY;
 use super::{Backup, BackupError, Manifest, SavedGroup, manifest};
 
 const UNFINISHED: &str = "unfinished";
@@ -102,9 +103,10 @@ impl Drop for Unfinished {
 }
 
 impl Unfinished {
+    /// `registry` is `None` if the cluster has one, and none of its replicas answers.
     pub fn open(
         above: &Path,
-        (cluster, registry): (&str, &Registry),
+        (cluster, registry): (&str, Option<&Registry>),
         now_ms: u64,
     ) -> Result<Self, BackupError> {
         let mut folders = DirBuilder::new();
@@ -177,7 +179,7 @@ impl Unfinished {
 }
 
 /// A cluster that was bootstrapped anew must not hide or delete the backups that it is to be restored from.
-fn check_continued(above: &Path, registry: &Registry) -> Result<(), BackupError> {
+fn check_continued(above: &Path, registry: Option<&Registry>) -> Result<(), BackupError> {
     let of_all = |dir| read(dir).ok().filter(|it| it.manifest.is_of_all_groups);
     let Some(last) = backups(above)?.into_iter().find_map(of_all) else { return Ok(()) };
     let directories = |of: &Registry| {
@@ -186,9 +188,13 @@ fn check_continued(above: &Path, registry: &Registry) -> Result<(), BackupError>
     };
     let earlier = directories(&files::read_registry(&last).unwrap_or_default());
     let is_of_single_node = earlier.is_empty() && !last.manifest.lacks_registry();
-    if is_of_single_node || !earlier.is_disjoint(&directories(registry)) {
+    if is_of_single_node || registry.is_some_and(|it| !earlier.is_disjoint(&directories(it))) {
         return Ok(());
     }
+    let Some(registry) = registry else {
+        let why = format!("{WITHOUT_REGISTRY}: ask another node, or name an empty folder");
+        return Err(unfit(above, why));
+    };
     let is_restored =
         |name| registry.group_named(name).is_some_and(|it| registry.restored_from(it).0 != 0);
     match last.manifest.groups.iter().find(|it| !is_restored(&it.name)) {

@@ -13,7 +13,7 @@ use super::files::failed;
 
 pub(super) const FILE: &str = "manifest.json";
 /// Stands for the registry among the groups that a backup lacks.
-pub(super) const REGISTRY_TITLE: &str = "(registry)";
+pub(crate) const REGISTRY_TITLE: &str = "(registry)";
 /// Raised when an earlier build would misread a backup.
 const FORMAT: u64 = 2;
 /// More than a million groups take.

@@ -49,8 +49,8 @@ pub async fn restore(
     let left_out = history::left_out_partitions(&backup.manifest, &registry);
     let groups = select(&backup, &left_out, &catalogue.cluster, &options)?;
     let restorations = described(&groups, &registry, &options)?;
+    let present = codec::decode_registry(&present).unwrap_or_default();
     if backup.dir != dir {
-        let present = codec::decode_registry(&present).unwrap_or_default();
         check_no_other_restore(&present, &groups, &restorations, dir, &backup.dir).await?;
     }
     let meter = Meter::new("verifying", groups.len(), u64::MAX, &options.progress);
@@ -76,6 +76,7 @@ pub async fn restore(
         is_of_whole_topic: with_first.contains(&topic_of(&restoration))
             && (options.groups.is_empty() && left_out.is_empty()
                 || is_topic_named(&group, &options)),
+        is_begun: unfinished_source(&present, &restoration) == Some(restoration.source()),
         restoration: Arc::new(restoration),
         bytes: group.total_bytes(),
         chunks: Box::new(group_files::snapshot(backup.dir.clone(), group)),
@@ -94,6 +95,17 @@ pub async fn restore(
     Ok(Restored { backup, restored, replaced, skipped, copying, warnings, has_settings })
 }
 
+/// The source of the unfinished restore of the group that has this name now.
+fn unfinished_source(present: &Registry, restoration: &Restoration) -> Option<u64> {
+    let group = present.group_named(restoration.name())?;
+    let source = match present.restored_from(group) {
+        // Without notes, a restore ends when the group has its replicas.
+        (source, Some(_)) if present.version() < WITH_MOMENTS => source,
+        _ => present.open_restore(group)?.0,
+    };
+    (source > NO_SOURCE).then_some(source)
+}
+
 /// A caller who names only the folder `above` may mean to repeat an interrupted restore. If a backup was taken since, `chosen`
 /// is that one, and a restore from it would delete the later writes to the groups that were filled.
 async fn check_no_other_restore(
@@ -103,10 +115,7 @@ async fn check_no_other_restore(
     above: &Path,
     chosen: &Path,
 ) -> Result<(), BackupError> {
-    let open_source = |it: &Restoration| {
-        let (source, _) = present.open_restore(present.group_named(it.name())?)?;
-        (source > NO_SOURCE).then_some(source)
-    };
+    let open_source = |it: &Restoration| unfinished_source(present, it);
     let is_of_other = |it: &&Restoration| open_source(it).is_some_and(|open| open != it.source());
     let Some(title) = restorations.iter().find(is_of_other).map(Restoration::title) else {
         return Ok(());
@@ -149,7 +158,8 @@ pub async fn import(
     };
     let chunks = std::iter::from_fn(move || next_chunk().transpose()).chain([Ok(first_entry())]);
     let restoration = Arc::new(Restoration::new(GroupId::new(0), name.clone(), source.max(1)));
-    let job = Job { restoration, bytes, is_of_whole_topic: false, chunks: Box::new(chunks) };
+    let chunks = Box::new(chunks);
+    let job = Job { restoration, bytes, is_of_whole_topic: false, is_begun: false, chunks };
     let Filled { restored, copying, .. } = fill(cluster, vec![job], &options).await?;
     match copying.is_empty() {
         true => Ok(!restored.is_empty()),
@@ -187,6 +197,7 @@ pub async fn recreate(
         restoration: Arc::new(restoration),
         bytes: 0,
         is_of_whole_topic: false,
+        is_begun: false,
         chunks: Box::new([Ok(first_entry())].into_iter()),
     };
     let options = RestoreOptions { progress, ..RestoreOptions::default() };

@@ -18,7 +18,7 @@ use polyraft_core::ids::GroupId;
 use tokio::time::{Instant, sleep};
 
 use super::files::blocking;
-use super::folder::{Unfinished, unfit};
+use super::folder::Unfinished;
 use super::group_copy::{GroupCopy, Run};
 use super::transfer::{
     self, Catalogue, Cluster, Meter, Moment, PassKind, RETRY_MAX, Request, WITHOUT_REGISTRY, each,
@@ -71,15 +71,10 @@ pub async fn take(
     let began_ms = cluster.now_ms();
     let (catalogue, registry) = transfer::catalogue_so_far(cluster).await?;
     let meter = Meter::new("copying", catalogue.select(&asked)?.len(), bytes_per_second, &progress);
-    let (above, name, known) = (dir.to_owned(), catalogue.cluster.clone(), decoded(&registry));
-    let opened = blocking(move || Unfinished::open(&above, (&name, &known), began_ms)).await;
-    let folder = Arc::new(opened.map_err(|error| match error {
-        // Without its registry, the cluster seems to be another one than that of the earlier backups.
-        BackupError::Unfit { dir, .. } if catalogue.lacks_registry() => {
-            unfit(&dir, format!("{WITHOUT_REGISTRY}: ask another node, or name an empty folder"))
-        }
-        other => other,
-    })?);
+    let (above, name) = (dir.to_owned(), catalogue.cluster.clone());
+    let known = (!catalogue.lacks_registry()).then(|| decoded(&registry));
+    let opened = blocking(move || Unfinished::open(&above, (&name, known.as_ref()), began_ms));
+    let folder = Arc::new(opened.await?);
     let number = catalogue.number.filter(|_| catalogue.cluster_version >= WITH_MOMENTS);
     let run = Run { cluster: cluster.clone(), folder: folder.clone(), meter, number };
     let (copies, missing, moment) = Default::default();

@@ -16,7 +16,7 @@ use polyraft_core::maintenance::proto::{Position, Survey, Surveyed};
 use polyraft_core::maintenance::survivors::Survivors;
 
 use super::{Fate, GroupRecovery, RecoveryPlan, Survivor};
-use crate::backup::{check_unambiguous, is_named};
+use crate::backup::{REGISTRY_TITLE, check_unambiguous, is_named};
 use crate::node::Node;
 
 /// Dead nodes, each with its directories.
@@ -113,7 +113,7 @@ impl Facts {
     }
 
     fn is_called(&self, group: GroupId, asked: &str) -> bool {
-        group == REGISTRY_GROUP && asked == "(registry)"
+        group == REGISTRY_GROUP && asked == REGISTRY_TITLE
             || is_named(asked, (group.get(), &self.name(group), &self.title(group)))
     }
 

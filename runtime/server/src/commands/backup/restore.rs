@@ -105,6 +105,11 @@ fn explained(error: BackupError) -> CommandError {
         BackupError::Unfit { why, .. } if why.contains("it lacks") => {
             "--accept-missing restores the others"
         }
+        BackupError::Cluster(MaintenanceError::Refused(why))
+            if why.contains("without replacing") =>
+        {
+            "repeat the command without --replace"
+        }
         BackupError::Cluster(MaintenanceError::Unavailable(_)) => {
             "the same command goes on with what is left; groups that were begun serve nothing until then"
         }
