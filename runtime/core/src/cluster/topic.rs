@@ -283,6 +283,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_chosen_number_of_voters_ends_the_growth() {
+        for (name, limit) in [("orders", None), ("__offsets", Some(3))] {
+            let spread = Spread::voters(3);
+            let mut config = TopicConfig { spread, voters_max: Some(5), ..TopicConfig::default() };
+            config.keep_voters(name);
+            assert_eq!(config.voters_max, limit, "{name}");
+        }
+    }
+
+    #[test]
     fn only_a_partitions_name_is_parsed() {
         let name = PartitionName { kind: "log", topic: TopicId::new(0xab), index: 7 };
         assert_eq!(name.to_string(), "__t/log/000000000000000000000000000000ab/7");

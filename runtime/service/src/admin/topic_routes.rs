@@ -70,6 +70,10 @@ async fn list(
     Query(ListQuery { after }): Query<ListQuery>,
 ) -> Result<Json<TopicList>, Answer> {
     let list = viewed(&node, move |node, registry, conditions| {
+        if !conditions.is_confirmed && registry.revision() == 0 {
+            let why = "the topics are unknown here: no quorum of the registry has answered since this node's start\n";
+            return Err((StatusCode::SERVICE_UNAVAILABLE, why.to_owned()));
+        }
         Ok(TopicList::of(node, registry, conditions, &after))
     });
     list.await.map(Json)
