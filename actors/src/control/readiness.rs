@@ -11,6 +11,7 @@
 //! and this one still serves.
 
 use std::cell::LazyCell;
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
@@ -34,10 +35,17 @@ const SERVICES_REPORT_WITHIN: Duration = Duration::from_secs(15);
 /// Why the node is not ready, one line each; empty if it is.
 pub fn unready(parts: &NodeParts) -> Vec<String> {
     let mut reasons = reasons(parts, |_| true);
-    let mut peers = parts.peers();
-    peers.retain(|peer| parts.directory.beats.uptime(*peer) >= SERVICES_REPORT_WITHIN);
-    reasons.extend(parts.directory.fitness.refusals_beside(&peers));
+    let refusals = parts.directory.fitness.refusals().into_iter();
+    let own = refusals.filter(|(kind, _)| is_served_elsewhere(parts, kind)).map(|(_, why)| why);
+    reasons.extend(BTreeSet::from_iter(own));
     reasons
+}
+
+fn is_served_elsewhere(parts: &NodeParts, kind: &str) -> bool {
+    parts.peers().into_iter().any(|peer| {
+        parts.directory.beats.uptime(peer) >= SERVICES_REPORT_WITHIN
+            && parts.directory.fitness.conditions().could_lead(peer, kind)
+    })
 }
 
 /// As [`unready`], without the state of services, and of single groups other than the registry.

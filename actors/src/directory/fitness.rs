@@ -4,7 +4,7 @@
 //! Not here: any decision ([`polyraft_core::cluster::fitness`], [`polyraft_core::cluster::clocks`]), and acting on it
 //! (`control::step_aside`).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -38,7 +38,6 @@ pub struct FitnessTable {
     stuck_replicas: AtomicUsize,
     space: Mutex<SpaceLeft>,
     detour_reads: Mutex<DetourReads>,
-    /// Why services refuse all their clients here, by kind.
     refusals: Mutex<BTreeMap<String, String>>,
     /// The node has just started on a nearly full disk. Its partitions take no entries until it knows which ones may.
     pub holds_entries_back: AtomicBool,
@@ -116,18 +115,18 @@ impl FitnessTable {
     /// Notes why the service of `kind` refuses all its clients here, or that it does so no longer.
     pub fn set_refusal(&self, kind: &str, why: Option<&str>) {
         let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
-        match why {
+        let before = match why {
             Some(why) => refusals.insert(kind.to_owned(), why.to_owned()),
             None => refusals.remove(kind),
         };
-        self.conditions().set_obstacle(kind, Obstacle::NoListener, why.is_some());
+        if before.is_some() != why.is_some() {
+            self.conditions().set_obstacle(kind, Obstacle::NoListener, why.is_some());
+        }
     }
 
-    /// The reasons of the services whose clients one of these `peers` would serve.
-    pub(crate) fn refusals_beside(&self, peers: &[NodeId]) -> BTreeSet<String> {
-        let refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_served = |kind| peers.iter().any(|peer| self.conditions().could_lead(*peer, kind));
-        refusals.iter().filter(|(kind, _)| is_served(kind)).map(|(_, why)| why.clone()).collect()
+    /// Why services refuse all their clients here, by kind.
+    pub fn refusals(&self) -> BTreeMap<String, String> {
+        self.refusals.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     pub(crate) fn detour_reads(&self) -> MutexGuard<'_, DetourReads> {

@@ -82,6 +82,10 @@ impl Service for Partitions {
         }
     }
 
+    fn has_listener(&self) -> bool {
+        self.port.is_some()
+    }
+
     fn start(self: Box<Self>, host: &mut Host, _: Option<&Otlp>) {
         let Self { port, tails } = *self;
         polyraft::metric_catalogue::describe_table(metric_catalogue::METRICS);

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `/livez` | none | 200 while requests are served, no failed store needs a restart, and every thread that must never block answers, else 503; never asks a group (OB-6) |
 //! | `/readyz` | none | 200 if the stores work and every local group is healthy and has a leader, and no fault of its own links keeps a group from it, else 503 and why |
+//! | `/readyz/KIND` | none | the same, if this node also serves the clients of that kind of group: see `probes` |
 //! | `/` | none | the status page: see [`crate::admin::page`] |
 //! | `/summary`, `/events` | read | what it shows |
 //! | `/metrics` | read | Prometheus text |
@@ -42,6 +43,7 @@ pub mod latency;
 mod maintenance_routes;
 mod metadata;
 pub mod page;
+mod probes;
 pub mod starting;
 pub mod status_report;
 pub mod summary;
@@ -50,7 +52,6 @@ mod zone_check;
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::time::Duration;
 
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
@@ -59,7 +60,7 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use metrics_exporter_prometheus::PrometheusHandle;
 use polyraft::{GroupHandle, Node, NodeId};
-use polyraft_api::report::{GroupReport, readiness_of};
+use polyraft_api::report::GroupReport;
 use tokio::net::TcpListener;
 
 use crate::access::{Access, AccessRole};
@@ -71,9 +72,6 @@ use crate::admin::summary::SummarySource;
 use crate::kinds::Kinds;
 use crate::listener::Listener;
 use crate::process::descriptors;
-
-/// A node whose threads have been silent for this long hangs.
-const SILENCE_MAX: Duration = Duration::from_secs(15);
 
 /// What the routes answer from.
 #[derive(Clone)]
@@ -124,7 +122,7 @@ impl Admin {
 
     fn routes(self, rates: GroupRates, kinds: Kinds, added: Router) -> Router {
         let access = self.access.clone();
-        let open = Router::new().route("/livez", get(livez)).route("/readyz", get(readyz));
+        let open = probes::routes(kinds.clone());
         let read = Router::new()
             .route("/metrics", get(metrics))
             .route("/status", get(status))
@@ -151,33 +149,6 @@ impl Admin {
             .merge(added)
             .merge(destroy.unwrap_or_default());
         access.audited(routes)
-    }
-}
-
-async fn livez(State(admin): State<Admin>) -> (StatusCode, String) {
-    // Not every failure asks for a restart: the process may hold the only copy of a deleted file.
-    if admin.node.storage_failure().is_some()
-        && let Ok(reason) = tokio::time::timeout(Duration::ZERO, admin.node.needs_restart()).await
-    {
-        return (StatusCode::SERVICE_UNAVAILABLE, format!("a store has failed: {reason}\n"));
-    }
-    liveness(admin.node.silent_for())
-}
-
-/// Whether a node is live, given how long its slowest thread has been silent. What a restart does not heal,
-/// such as a lost quorum or a slow disk, is no part of it.
-fn liveness(silent_for: Duration) -> (StatusCode, String) {
-    if silent_for < SILENCE_MAX {
-        return (StatusCode::OK, "ok\n".to_owned());
-    }
-    let reason = format!("a thread has not answered for {} s\n", silent_for.as_secs());
-    (StatusCode::SERVICE_UNAVAILABLE, reason)
-}
-
-async fn readyz(State(admin): State<Admin>) -> (StatusCode, String) {
-    match readiness_of(&admin.node, admin.groups_expected) {
-        Ok(()) => (StatusCode::OK, "ok\n".to_owned()),
-        Err(reasons) => (StatusCode::SERVICE_UNAVAILABLE, reasons.join("\n") + "\n"),
     }
 }
 
@@ -260,19 +231,5 @@ async fn reload_certificates(State(admin): State<Admin>) -> (StatusCode, String)
             (StatusCode::CONFLICT, format!("{}; the old ones stay in force\n", error.told()))
         }
         Err(_) => (StatusCode::INTERNAL_SERVER_ERROR, "the reload was interrupted\n".to_owned()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_node_lives_until_a_thread_has_been_silent_for_too_long() {
-        let just = SILENCE_MAX - Duration::from_millis(1);
-        assert_eq!(liveness(just), (StatusCode::OK, "ok\n".to_owned()));
-        let (code, reason) = liveness(SILENCE_MAX);
-        assert_eq!(code, StatusCode::SERVICE_UNAVAILABLE);
-        assert_eq!(reason, "a thread has not answered for 15 s\n");
     }
 }

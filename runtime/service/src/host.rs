@@ -36,6 +36,11 @@ pub trait Service: Send {
         |_, _| Ok(())
     }
 
+    /// Whether its clients can call this node. If not, `/readyz/KIND` fails. Default: they can.
+    fn has_listener(&self) -> bool {
+        true
+    }
+
     /// Spawns its listeners and background tasks. The node is running.
     fn start(self: Box<Self>, host: &mut Host, otlp: Option<&Otlp>);
 }
@@ -135,6 +140,8 @@ fn machines_by_kind(services: &[Box<dyn Service>]) -> (Kinds, Machines) {
     assert!(by_kind.keys().all(|kind| !kind.contains('/')), "a kind has a slash");
     assert!(by_kind.contains_key(KEYSPACE), "no service has keyspaces");
     let rules = services.iter().map(|it| (it.kind(), it.topic_rule()));
-    let kinds = Kinds::new(by_kind.keys().copied()).with_rules(rules);
+    let unreachable = services.iter().filter(|it| !it.has_listener()).map(|it| it.kind());
+    let kinds =
+        Kinds::new(by_kind.keys().copied()).with_rules(rules).without_listeners(unreachable);
     (kinds.clone(), Box::new(move |group| by_kind[kinds.of(group.name())](group)))
 }

@@ -40,16 +40,27 @@ pub struct Kinds {
     others: BTreeSet<String>,
     #[serde(skip)]
     rules: BTreeMap<String, TopicRule>,
+    #[serde(skip)]
+    without_listener: BTreeSet<String>,
 }
 
 impl Kinds {
     pub(crate) fn new<'a>(kinds: impl IntoIterator<Item = &'a str>) -> Self {
         let others = kinds.into_iter().filter(|kind| *kind != KEYSPACE);
-        Self { others: others.map(str::to_owned).collect(), rules: BTreeMap::new() }
+        Self { others: others.map(str::to_owned).collect(), ..Self::default() }
     }
 
     pub(crate) fn with_rules<'a>(self, rules: impl Iterator<Item = (&'a str, TopicRule)>) -> Self {
         Self { rules: rules.map(|(kind, rule)| (kind.to_owned(), rule)).collect(), ..self }
+    }
+
+    pub(crate) fn without_listeners<'a>(self, kinds: impl Iterator<Item = &'a str>) -> Self {
+        Self { without_listener: kinds.map(str::to_owned).collect(), ..self }
+    }
+
+    /// See [`Service::has_listener`](crate::host::Service::has_listener).
+    pub(crate) fn has_listener(&self, kind: &str) -> bool {
+        !self.without_listener.contains(kind)
     }
 
     /// Asks the service of `kind`.

@@ -221,3 +221,22 @@ fn new_partitions_do_not_depend_on_a_node_that_could_not_serve_them() {
         });
     }
 }
+
+#[test]
+fn a_node_that_refuses_its_clients_is_unready_only_beside_a_peer_that_is_known_not_to() {
+    simulate(async {
+        let (mut cluster, _) = start().await;
+        let api = cluster.node(1).api.clone();
+        for node in 1..=3 {
+            cluster.node(node).api.fitness().set_refusal("log", Some("no users"));
+        }
+        wait_until("node 4 does better", DEADLINE, || api.unready() == ["no users"]).await;
+        let remains = cluster.crash_node(4).await;
+        cluster.restart(4, remains);
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(api.unready(), [""; 0], "node 4 may yet refuse too");
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(api.unready(), ["no users"]);
+        cluster.stop().await;
+    });
+}

@@ -29,12 +29,17 @@ impl Cluster {
 
     /// Waits until the internal topic exists.
     async fn await_group(&self) -> GroupHandle {
+        self.await_metadata(|| self.existing_shared_group()).await.with_deadline(POLL_MAX)
+    }
+
+    /// Waits until `find` finds something in the node's metadata.
+    pub(super) async fn await_metadata<T>(&self, find: impl Fn() -> Option<T>) -> T {
         loop {
             let mut changes = self.node.watch_metadata(self.node.metadata().revision());
-            if let Some(group) = self.existing_shared_group() {
-                return group.with_deadline(POLL_MAX);
+            if let Some(found) = find() {
+                return found;
             }
-            // The handle may come a moment after its topic.
+            // A handle may come a moment after its topic.
             if let Ok(Err(_)) = timeout(4 * RETRY_PAUSE, changes.next()).await {
                 sleep(RETRY_PAUSE).await;
             }

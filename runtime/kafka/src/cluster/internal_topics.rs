@@ -91,19 +91,6 @@ impl Cluster {
         self.existing(&SHARED).is_some()
     }
 
-    /// Waits until the first client has had it created.
-    pub(super) async fn await_shared_topic(&self) {
-        loop {
-            let mut changes = self.node.watch_metadata(self.node.metadata().revision());
-            if self.has_shared_topic() {
-                return;
-            }
-            if changes.next().await.is_err() {
-                sleep(REGISTRY_POLL).await;
-            }
-        }
-    }
-
     /// Fails if a recovery or a removal has given up the last replica of the brokers and users.
     pub(super) fn check_not_lost(&self) -> Result<(), Unavailable> {
         let (name, registry) = (SHARED.name, self.node.metadata());

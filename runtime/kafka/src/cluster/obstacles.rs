@@ -16,21 +16,24 @@ const KINDS: [&str; 2] = [PARTITION_KIND, GROUPS_KIND];
 const POLL: Duration = Duration::from_millis(250);
 
 impl Cluster {
-    /// Ends once the shared state is read: the node keeps its copy from then on.
+    /// Ends once it has a listener, and the shared state is read: the node keeps its copy from then on.
     pub(super) async fn report_obstacles(&self) {
-        self.await_shared_topic().await;
-        let has_no_listener = || self.own.borrow().host.is_empty();
-        if !has_no_listener() {
-            tokio::select! {
-                biased;
-                () = self.in_use() => {}
-                () = self.report_refusals() => {}
-            }
+        // The first client has it created.
+        self.await_metadata(|| self.has_shared_topic().then_some(())).await;
+        let fitness = self.node.fitness();
+        if self.own.borrow().host.is_empty() {
+            let mut own = self.own.subscribe();
+            KINDS.iter().for_each(|kind| fitness.set_obstacle(kind, Obstacle::NoListener, true));
+            // A listener on all interfaces gets its host from the node's address, which may come later.
+            let _ = own.wait_for(|it| !it.host.is_empty()).await;
+            KINDS.iter().for_each(|kind| fitness.set_obstacle(kind, Obstacle::NoListener, false));
         }
-        for kind in KINDS {
-            self.node.fitness().set_refusal(kind, None);
-            self.node.fitness().set_obstacle(kind, Obstacle::NoListener, has_no_listener());
+        tokio::select! {
+            biased;
+            () = self.in_use() => {}
+            () = self.report_refusals() => {}
         }
+        KINDS.iter().for_each(|kind| fitness.set_refusal(kind, None));
     }
 
     /// Never returns.
@@ -74,6 +77,13 @@ mod tests {
         let spec = TopicSpec::new("__kafka_cluster", CLUSTER_KIND).voters(1).pin(0, [dead]);
         let topic = node.create_topic(spec).await.unwrap();
         until(async || node.partition(&topic, 0)?.read("").await.ok()).await;
+        let spec =
+            TopicSpec::new("orders", PARTITION_KIND).voters(2).pin(0, [1, 2].map(NodeId::new));
+        let orders = node.create_topic(spec).await.unwrap();
+        let orders = until(async || Some(node.partition(&orders, 0)?.id())).await;
+        let led_by =
+            |id| node.leadership(orders).filter(|it| it.leader == NodeId::new(id)).map(drop);
+        until(async || led_by(1)).await;
         node.backup(&dir, BackupOptions::default()).await.unwrap();
         local.node(3).stop().await;
         let removal = Change::RemoveNode { node: dead, is_dead: true };
@@ -90,10 +100,12 @@ mod tests {
             || node.unready().iter().any(|why| why.contains("__kafka_cluster is lost"));
         let first = start(1);
         until(async || is_unready().then_some(())).await;
+        until(async || led_by(2)).await;
         assert!(first.ready().await.unwrap_err().to_string().contains("is lost"));
         start(2);
         until(async || (!is_unready()).then_some(())).await;
         assert!(!node.fitness().impairments().is_empty(), "no node does better");
+        assert!(node.fitness().refusal(PARTITION_KIND).is_some_and(|why| why.contains("is lost")));
 
         until(async || node.restore(&dir, Default::default()).await.ok()).await;
         until(async || first.ready().await.ok()).await;

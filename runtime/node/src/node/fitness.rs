@@ -98,11 +98,16 @@ impl Fitness<'_> {
         self.parts.directory.fitness.conditions().set_obstacle(kind, obstacle, is_present);
     }
 
-    /// Says why the service of `kind` refuses all its clients here, or with `None` that it serves them. This sets or clears
-    /// [`Obstacle::NoListener`]. [`Node::unready`] has the reason while a peer that has run for 15 s lacks that obstacle. If no node
+    /// Says why the service of `kind` refuses all its clients here, or with `None` that it serves them. A refusal brings
+    /// [`Obstacle::NoListener`] until it ends. [`Node::unready`] has the reason while a peer that has run for 15 s lacks that obstacle. If no node
     /// does better, a load balancer must keep them all for the other services.
     pub fn set_refusal(self, kind: &str, why: Option<&str>) {
         self.parts.directory.fitness.set_refusal(kind, why);
+    }
+
+    /// The reason last given to [`Self::set_refusal`], whether or not a peer does better.
+    pub fn refusal(self, kind: &str) -> Option<String> {
+        self.parts.directory.fitness.refusals().get(kind).cloned()
     }
 
     /// Tells all nodes which groups with replicas here have reached a quota of their service. The verdict on those that this
@@ -145,8 +150,8 @@ impl Fitness<'_> {
         self.parts.write_outage(group)
     }
 
-    /// The [outage](Self::outage) if the replicas on the nodes `stopped` were out of sync. It assumes that the leader stays, but is
-    /// [`Outage::NoLeader`] if broken links would keep the other voters from electing one.
+    /// The [outage](Self::outage) if the replicas on the nodes `stopped` were out of sync. If the leader is among them, it is
+    /// [`Outage::NoLeader`] where broken links would keep the others from electing one, and [`Outage::NoListener`] where none has a listener.
     pub fn outage_without(self, group: GroupId, stopped: &BTreeSet<NodeId>) -> Option<Outage> {
         self.parts.outage_without(group, stopped)
     }

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use metrics_exporter_prometheus::PrometheusBuilder;
 use polyraft::certificates::{CertificateAuthority, Validity};
 use polyraft::{
-    ApplyContext, ApplyError, ClusterConfig, GroupId, NodeId, Profile, Response, State,
-    StateMachine, TlsPaths,
+    ApplyContext, ApplyError, ClusterConfig, GroupId, NodeId, Obstacle, Profile, Response, State,
+    StateMachine, TlsPaths, TopicSpec,
 };
 use polyraft_api::admin_client::{self, Authorized};
 use polyraft_api::messages::etcdserverpb::PutRequest;
@@ -137,13 +137,17 @@ async fn check(instance: &Instance, toy: SocketAddr) {
     assert_eq!(values, "apple");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_second_service_has_the_groups_of_its_kind() {
+fn dir_with_certificates() -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     let authority = CertificateAuthority::create("test", Validity::default()).unwrap();
     authority.save(dir.path()).unwrap();
     authority.issue(NODE).unwrap().save(dir.path()).unwrap();
+    dir
+}
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_second_service_has_the_groups_of_its_kind() {
+    let dir = dir_with_certificates();
     let (instance, toy) = start(dir.path()).await;
     let spec = GroupSpec::new(GroupId::new(2), TOY_GROUP);
     let group = instance.node().create_group(spec).await.unwrap();
@@ -154,5 +158,38 @@ async fn a_second_service_has_the_groups_of_its_kind() {
 
     let (instance, toy) = start(dir.path()).await;
     check(&instance, toy).await;
+    instance.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_probe_of_a_kind_fails_in_an_outage_that_leaves_the_node_ready() {
+    let dir = dir_with_certificates();
+    let (instance, _) = start(dir.path()).await;
+    let (node, admin) = (instance.node(), instance.admin_address().to_string());
+    let probe =
+        async |path: &str| admin_client::get(&admin, path).await.map_err(|it| it.to_string());
+    let fails = async |path: &str, words: &str| {
+        let why = probe(path).await.expect_err(path);
+        assert!(why.contains(words), "{path}: {why}");
+        retried(|| probe("/readyz")).await;
+        retried(|| probe("/readyz/keyspace")).await;
+    };
+    retried(|| probe("/readyz")).await;
+    let topic = node.create_topic(TopicSpec::new("t", "toy").voters(1)).await.unwrap();
+    let has_leader = || async {
+        let group = node.partition(&topic, 0).ok_or("no handle")?;
+        node.leadership(group.id()).ok_or("no leader")
+    };
+    retried(has_leader).await;
+    retried(|| probe("/readyz/toy")).await;
+
+    node.fitness().set_refusal("toy", Some("its users are lost"));
+    fails("/readyz/toy", "its users are lost").await;
+    node.fitness().set_refusal("toy", None);
+    retried(|| probe("/readyz/toy")).await;
+    node.fitness().set_obstacle("toy", Obstacle::NoListener, true);
+    fails("/readyz/toy", "serves its clients; t/0: ").await;
+    fails("/readyz/kafka", "has no listener").await;
+    fails("/readyz/etcd", "the kinds are keyspace, kafka").await;
     instance.stop().await;
 }
