@@ -27,7 +27,7 @@ OF_ETCD = {
     "gets": "--in-flight 256 --reads 100",
 }
 # Rounds and seconds. Many short runs even out a machine whose speed changes.
-RUNS = {"rows": (9, 4), "one-caller": (31, 1), "gets": (31, 1)}
+RUNS = {"rows": (31, 4), "one-caller": (31, 1), "gets": (31, 1)}
 # A run of puts must span several flushes.
 ETCD_RUNS = (5, 10)
 
