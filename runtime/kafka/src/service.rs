@@ -48,14 +48,23 @@ struct Partitions {
 }
 
 /// The kind of an internal topic.
-struct Internal(&'static str, fn() -> Box<dyn StateMachine>);
+struct Internal {
+    kind: &'static str,
+    machine: fn() -> Box<dyn StateMachine>,
+    has_listener: bool,
+}
 
 /// The services for Kafka's clients, which a node needs even without a port.
 pub fn services(port: Option<KafkaPort>) -> Vec<Box<dyn Service>> {
+    let has_listener = port.is_some();
     vec![
         Box::new(Partitions { port, tails: Arc::default() }),
-        Box::new(Internal(GROUPS_KIND, || Box::new(GroupsMachine))),
-        Box::new(Internal(CLUSTER_KIND, || Box::new(ClusterMachine))),
+        Box::new(Internal { kind: GROUPS_KIND, machine: || Box::new(GroupsMachine), has_listener }),
+        Box::new(Internal {
+            kind: CLUSTER_KIND,
+            machine: || Box::new(ClusterMachine),
+            has_listener,
+        }),
     ]
 }
 
@@ -114,11 +123,11 @@ impl Service for Partitions {
 
 impl Service for Internal {
     fn kind(&self) -> &'static str {
-        self.0
+        self.kind
     }
 
     fn machines(&self) -> Machines {
-        let machine = self.1;
+        let machine = self.machine;
         Box::new(move |_| machine())
     }
 
@@ -133,6 +142,10 @@ impl Service for Internal {
             _ => Ok(()),
         }
         }
+    }
+
+    fn has_listener(&self) -> bool {
+        self.has_listener
     }
 
     fn start(self: Box<Self>, _: &mut Host, _: Option<&Otlp>) {}

@@ -190,6 +190,7 @@ async fn the_probe_of_a_kind_fails_in_an_outage_that_leaves_the_node_ready() {
     node.fitness().set_obstacle("toy", Obstacle::NoListener, true);
     fails("/readyz/toy", "serves its clients; t/0: ").await;
     fails("/readyz/kafka", "has no listener").await;
+    fails("/readyz/kafka-groups", "has no listener").await;
     fails("/readyz/etcd", "the kinds are keyspace, kafka").await;
     instance.stop().await;
 }

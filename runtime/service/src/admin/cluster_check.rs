@@ -190,12 +190,15 @@ fn verdict(view: &ClusterView, without: &BTreeSet<u64>, risks: String) -> Answer
         (false, _, true) => {
             // An operator may have to stop a node to end the outage.
             let refusing = health.groups().filter(|(_, group)| group.outage.is_some()).count();
-            let note =
-                (refusing > 0).then(|| format!("groups that take no writes already: {refusing}\n"));
-            (
-                StatusCode::OK,
-                format!("safe: {nodes} may be stopped now\n{}", note.unwrap_or_default()),
-            )
+            let mut answer = format!("safe: {nodes} may be stopped now\n");
+            if refusing > 0 {
+                answer += &format!("groups that take no writes already: {refusing}\n");
+            }
+            if !health.lost.is_empty() {
+                answer += "warning: these partitions are lost, and a service that needs one cannot start again:\n";
+                answer += &wording::lines(health.lost.iter().cloned());
+            }
+            (StatusCode::OK, answer)
         }
         (false, _, false) => not_now(&format!("{nodes} must keep running\n{risks}")),
     }
@@ -286,6 +289,9 @@ mod tests {
         view.app().outage = Some("full disks".into());
         let (status, text) = verdict(&view, &[3].into(), String::new());
         assert!(status == StatusCode::OK && text.ends_with("no writes already: 1\n"), "{text}");
+        view.health_mut().lost.push("users/0".into());
+        let (status, text) = verdict(&view, &[3].into(), String::new());
+        assert!(status == StatusCode::OK && text.ends_with("again:\n  users/0\n"), "{text}");
     }
 
     #[test]
