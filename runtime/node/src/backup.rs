@@ -85,6 +85,9 @@ pub struct RestoreOptions {
     pub kinds_renamed: Option<Vec<String>>,
     /// **Delete** what groups and topics of the same names hold now. Without it only empty ones are replaced.
     pub replace: bool,
+    /// With `replace`, also **delete** the writes to groups that an interrupted call has restored from this backup. Below cluster
+    /// version 13 any earlier call may have been interrupted: see [`BackupError::RestoredBefore`].
+    pub anew: bool,
     /// The name of the backup's cluster, if this one has another.
     pub from_cluster: Option<String>,
     /// Restore a backup that lacks groups.
@@ -204,6 +207,10 @@ pub enum BackupError {
     /// Groups of these names hold data. Nothing has changed.
     #[error("these hold data, which only a replacement may overwrite: {}", listed(.0))]
     Occupied(Vec<String>),
+    /// These groups serve the backup already, and the cluster cannot tell whether the caller repeats an interrupted restore.
+    /// Call without [`RestoreOptions::replace`] to keep their writes, or with [`RestoreOptions::anew`]. Nothing has changed.
+    #[error("these were restored from this backup before, and below cluster version 13 it is unknown whether that was interrupted: {}", listed(.0))]
+    RestoredBefore(Vec<String>),
     /// The cluster has refused a step, or does not answer. To call again goes on with what is left.
     #[error(transparent)]
     Cluster(#[from] MaintenanceError),

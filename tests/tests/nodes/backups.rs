@@ -350,31 +350,36 @@ async fn a_repeated_replacement_keeps_new_writes_and_only_the_next_deletes_them(
     );
     assert_eq!(read(node, "jobs").await, "ac");
     interrupt(node, dir.path(), replacing.clone(), "emptying").await;
-    node.restore(&dir, replacing).await.unwrap();
+    node.restore(&dir, replacing.clone()).await.unwrap();
+    assert_eq!(read(node, "jobs").await, "a");
+    interrupt(node, dir.path(), replacing, "replicating").await;
+    write(node, "jobs", "d").await;
+    node.restore(&dir, restoring(|it| (it.replace, it.anew) = (true, true))).await.unwrap();
     assert_eq!(read(node, "jobs").await, "a");
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unfinished_replacement_is_not_repeated_in_a_cluster_that_keeps_no_notes() {
+async fn a_replacement_is_repeated_only_if_asked_in_a_cluster_that_keeps_no_notes() {
     let shape = Shape::new(3, 1).settings(|it| it.hold_version = Some(10));
     let mut cluster = Cluster::prepare(shape, Arc::new(|_, _| Box::new(Text))).await;
     cluster.start_all().await;
     let (node, dir) = (cluster.node(1), tempfile::tempdir().unwrap());
     let replacing = restoring(|it| it.replace = true);
     write(node, "jobs", "a").await;
-    write(node, "other", "a").await;
     node.backup(&dir, BackupOptions::default()).await.unwrap();
     write(node, "jobs", "b").await;
-    interrupt(node, dir.path(), replacing.clone(), "deleting earlier replicas").await;
-    node.restore(&dir, restoring(|it| it.groups = vec!["jobs".into()])).await.unwrap();
+    interrupt(node, dir.path(), replacing.clone(), "replicating").await;
     write(node, "jobs", "c").await;
 
-    let refused = refusal(node, dir.path(), replacing.clone()).await;
-    assert!(refused.contains("Below cluster version 13"), "{refused}");
-    assert_eq!(node.restore(&dir, RestoreOptions::default()).await.unwrap().skipped, ["jobs"]);
-    assert_eq!([read(node, "jobs").await, read(node, "other").await], ["ac", "a"]);
-    node.restore(&dir, replacing).await.unwrap();
+    // The second time, nothing in the cluster is unfinished.
+    for _ in 0..2 {
+        let refused = node.restore(&dir, replacing.clone()).await;
+        assert!(matches!(refused, Err(BackupError::RestoredBefore(_))), "{refused:?}");
+        assert!(node.restore(&dir, RestoreOptions::default()).await.unwrap().restored.is_empty());
+        assert_eq!(read(node, "jobs").await, "ac");
+    }
+    node.restore(&dir, restoring(|it| (it.replace, it.anew) = (true, true))).await.unwrap();
     assert_eq!((read(node, "jobs").await, node.cluster_version()), ("a".into(), 10));
 }
 

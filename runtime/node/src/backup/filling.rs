@@ -34,8 +34,6 @@ const POLL: Duration = Duration::from_millis(250);
 
 const RESUMED: &str = "this continues an interrupted restore, and the groups that serve this backup keep their new writes. \
     To delete those too, restore once more";
-const NOT_REPEATED: &str = "a restore of this backup is unfinished, and some groups serve it already; nothing has changed. \
-    Below cluster version 13 a replacement would delete their new writes. Restore without replacing to finish it";
 
 /// One group on its way back.
 pub(super) struct Job {
@@ -43,8 +41,6 @@ pub(super) struct Job {
     pub bytes: u64,
     /// Whether all of its topic is restored but what the caller does without, and the first partition in any case.
     pub is_of_whole_topic: bool,
-    /// Whether the registry showed an unfinished restore of it from this backup.
-    pub is_begun: bool,
     /// Its snapshot. It blocks.
     pub chunks: Box<dyn Iterator<Item = Result<Chunk, BackupError>> + Send>,
 }
@@ -139,20 +135,22 @@ async fn check(
     let mut looked = looked.await?;
     // A group that exists and is empty would serve that.
     looked.sort_by_cached_key(|(target, title, _)| (target.holds != Holds::Nothing, title.clone()));
-    if options.replace && may_be_repeated_without_notes(&looked) {
-        return Err(Refused(NOT_REPEATED.into()).into());
-    }
     let Plan { mut filled, mut due, mut restored_before } = Plan::default();
     let (mut first_obstacle, mut warnings) = (None, BTreeSet::new());
     let resumes = looked.iter().any(|(target, ..)| target.is_unfinished)
+        && !options.anew
         && !Mutation::RestoreBegunAnew.is_on();
+    let mut without_note = Vec::new();
     for (Target { holds, mut obstacle, warning, replaces_topic, group, .. }, title, job) in looked {
-        if serves_backup(holds) {
+        if matches!(holds, Holds::Copying | Holds::Restored) {
             if resumes || !options.replace {
                 filled.skipped.push(title);
                 continue;
             }
-            restored_before.extend(group);
+            match group {
+                Some(group) => restored_before.push(group),
+                None => without_note.push(title.clone()),
+            }
         }
         let other_topic = job.restoration.topic().filter(|_| replaces_topic);
         if replaces_topic && !job.is_of_whole_topic {
@@ -170,25 +168,14 @@ async fn check(
     if !options.replace && !filled.replaced.is_empty() {
         return Err(BackupError::Occupied(filled.replaced));
     }
+    if !options.anew && !without_note.is_empty() {
+        return Err(BackupError::RestoredBefore(without_note));
+    }
     if options.replace && !filled.skipped.is_empty() {
         warnings.insert(RESUMED.to_owned());
     }
     filled.warnings.extend(warnings);
     first_obstacle.map_or(Ok(Plan { filled, due, restored_before }), |why| Err(Refused(why).into()))
-}
-
-fn serves_backup(holds: Holds) -> bool {
-    matches!(holds, Holds::Copying | Holds::Restored)
-}
-
-/// Whether an interrupted call may have filled groups, in a cluster whose registry keeps no notes on restores. Such groups
-/// look like those of an earlier restore of the same backup. No call fills a group while another one has its old data.
-fn may_be_repeated_without_notes(looked: &[(Target, String, Job)]) -> bool {
-    let holds = || looked.iter().map(|(target, ..)| target.holds);
-    let is_begun = |(target, _, job): &(Target, String, Job)| {
-        target.group.is_none() && (job.is_begun || target.holds == Holds::Copying)
-    };
-    looked.iter().any(is_begun) && holds().any(serves_backup) && holds().all(|it| it != Holds::Data)
 }
 
 async fn begin(

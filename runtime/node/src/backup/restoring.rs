@@ -49,8 +49,8 @@ pub async fn restore(
     let left_out = history::left_out_partitions(&backup.manifest, &registry);
     let groups = select(&backup, &left_out, &catalogue.cluster, &options)?;
     let restorations = described(&groups, &registry, &options)?;
-    let present = codec::decode_registry(&present).unwrap_or_default();
     if backup.dir != dir {
+        let present = codec::decode_registry(&present).unwrap_or_default();
         check_no_other_restore(&present, &groups, &restorations, dir, &backup.dir).await?;
     }
     let meter = Meter::new("verifying", groups.len(), u64::MAX, &options.progress);
@@ -76,7 +76,6 @@ pub async fn restore(
         is_of_whole_topic: with_first.contains(&topic_of(&restoration))
             && (options.groups.is_empty() && left_out.is_empty()
                 || is_topic_named(&group, &options)),
-        is_begun: unfinished_source(&present, &restoration) == Some(restoration.source()),
         restoration: Arc::new(restoration),
         bytes: group.total_bytes(),
         chunks: Box::new(group_files::snapshot(backup.dir.clone(), group)),
@@ -158,8 +157,7 @@ pub async fn import(
     };
     let chunks = std::iter::from_fn(move || next_chunk().transpose()).chain([Ok(first_entry())]);
     let restoration = Arc::new(Restoration::new(GroupId::new(0), name.clone(), source.max(1)));
-    let chunks = Box::new(chunks);
-    let job = Job { restoration, bytes, is_of_whole_topic: false, is_begun: false, chunks };
+    let job = Job { restoration, bytes, is_of_whole_topic: false, chunks: Box::new(chunks) };
     let Filled { restored, copying, .. } = fill(cluster, vec![job], &options).await?;
     match copying.is_empty() {
         true => Ok(!restored.is_empty()),
@@ -197,7 +195,6 @@ pub async fn recreate(
         restoration: Arc::new(restoration),
         bytes: 0,
         is_of_whole_topic: false,
-        is_begun: false,
         chunks: Box::new([Ok(first_entry())].into_iter()),
     };
     let options = RestoreOptions { progress, ..RestoreOptions::default() };

@@ -75,6 +75,9 @@ struct TargetArgs {
     /// DELETE what groups of the same names hold now.
     #[arg(long)]
     replace: bool,
+    /// Also DELETE the writes to groups that were restored from the same backup by a run that may have been interrupted.
+    #[arg(long, requires = "replace")]
+    anew: bool,
     /// Skip the confirmation of --replace, which is asked for only on a terminal.
     #[arg(long, short)]
     yes: bool,
@@ -90,7 +93,8 @@ impl TargetArgs {
             agree().await?;
         }
         let mut options = RestoreOptions::default();
-        (options.replace, options.progress) = (self.replace, shown_progress());
+        (options.replace, options.anew) = (self.replace, self.anew);
+        options.progress = shown_progress();
         Ok(options)
     }
 }
@@ -99,16 +103,14 @@ impl TargetArgs {
 fn explained(error: BackupError) -> CommandError {
     let advice = match &error {
         BackupError::Occupied(_) => "nothing has changed; --replace deletes that data",
+        BackupError::RestoredBefore(_) => {
+            "nothing has changed. To keep their later writes, leave out --replace, or name only other groups; --anew deletes those writes"
+        }
         BackupError::Unfit { why, .. } if why.contains("is of cluster") => {
             "if that is meant, name the backup's cluster with --from-cluster"
         }
         BackupError::Unfit { why, .. } if why.contains("it lacks") => {
             "--accept-missing restores the others"
-        }
-        BackupError::Cluster(MaintenanceError::Refused(why))
-            if why.contains("without replacing") =>
-        {
-            "repeat the command without --replace"
         }
         BackupError::Cluster(MaintenanceError::Unavailable(_)) => {
             "the same command goes on with what is left; groups that were begun serve nothing until then"
