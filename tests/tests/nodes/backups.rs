@@ -381,6 +381,15 @@ async fn a_replacement_is_repeated_only_if_asked_in_a_cluster_that_keeps_no_note
     }
     node.restore(&dir, restoring(|it| (it.replace, it.anew) = (true, true))).await.unwrap();
     assert_eq!((read(node, "jobs").await, node.cluster_version()), ("a".into(), 10));
+
+    write(node, "jobs", "d").await;
+    let newer = node.backup(&dir, BackupOptions::default()).await.unwrap().dir;
+    write(node, "jobs", "e").await;
+    let refused = refusal(node, dir.path(), replacing.clone()).await;
+    assert!(refused.contains("may be unfinished"), "{refused}");
+    let only_jobs = restoring(|it| (it.replace, it.groups) = (true, vec!["jobs".into()]));
+    node.restore(&newer, only_jobs).await.unwrap();
+    assert_eq!(read(node, "jobs").await, "ad");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -49,7 +49,8 @@ pub async fn restore(
     let left_out = history::left_out_partitions(&backup.manifest, &registry);
     let groups = select(&backup, &left_out, &catalogue.cluster, &options)?;
     let restorations = described(&groups, &registry, &options)?;
-    if backup.dir != dir {
+    let has_notes = catalogue.cluster_version >= WITH_MOMENTS;
+    if backup.dir != dir && !options.anew && (has_notes || options.replace) {
         let present = codec::decode_registry(&present).unwrap_or_default();
         check_no_other_restore(&present, &groups, &restorations, dir, &backup.dir).await?;
     }
@@ -94,13 +95,12 @@ pub async fn restore(
     Ok(Restored { backup, restored, replaced, skipped, copying, warnings, has_settings })
 }
 
-/// The source of the unfinished restore of the group that has this name now.
+/// The source of the unfinished restore of the group that has this name now. Without notes, any restore may be unfinished.
 fn unfinished_source(present: &Registry, restoration: &Restoration) -> Option<u64> {
     let group = present.group_named(restoration.name())?;
-    let source = match present.restored_from(group) {
-        // Without notes, a restore ends when the group has its replicas.
-        (source, Some(_)) if present.version() < WITH_MOMENTS => source,
-        _ => present.open_restore(group)?.0,
+    let source = match present.version() >= WITH_MOMENTS {
+        true => present.open_restore(group)?.0,
+        false => present.restored_from(group).0,
     };
     (source > NO_SOURCE).then_some(source)
 }
@@ -126,10 +126,11 @@ async fn check_no_other_restore(
     let earlier = blocking(move || history::with_sources(&dir, &sources)).await?;
     let earlier = Vec::from_iter(earlier.iter().map(|it| it.display().to_string()));
     let earlier = if earlier.is_empty() { "another backup".into() } else { earlier.join(" or ") };
+    let is = if present.version() >= WITH_MOMENTS { "is" } else { "may be" };
     Err(BackupError::Unfit {
         dir: above.to_owned(),
         why: format!(
-            "the restore of {title:?} from {earlier} is unfinished; nothing has changed. Name that backup to go on with it, \
+            "the restore of {title:?} from {earlier} {is} unfinished; nothing has changed. Name that backup to go on with it, \
              or {} to begin anew",
             chosen.display()
         ),
