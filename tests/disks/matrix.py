@@ -11,7 +11,6 @@ import random
 import re
 import resource
 import shutil
-import socket
 import sys
 import time
 import traceback
@@ -22,7 +21,7 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parent.parent / "kafka"))
 
 from baseline import Baseline
-from cluster import HOST, PORTS_PER_NODE, Failure, require
+from cluster import PORTS_PER_NODE, Failure, require
 from damage import FAULTS, FIRST_VERSION, DrawAgain
 from script import run, say
 from supervised import INTERRUPTED, SupervisedCluster
@@ -71,19 +70,6 @@ def positive(text: str) -> int:
     return int(text)
 
 
-def free_base_port(count: int) -> int:
-    """Above the ports that the kernel hands out: another program could get one of those while its node is down."""
-    for base in random.sample(range(61_000, 65_536 - count), 100):
-        try:
-            for port in range(base, base + count):
-                with socket.create_server((HOST, port)), socket.socket(type=socket.SOCK_DGRAM) as udp:
-                    udp.bind((HOST, port))
-            return base
-        except OSError:
-            continue
-    raise Failure(f"found no {count} free ports in a row")
-
-
 def plan(options: argparse.Namespace, version: int) -> list[Case]:
     """Takes every kind in one mode and then in the other, before any is repeated. Seeds get equal shares."""
     absent = [target for target, first in FIRST_VERSION.items() if version < first]
@@ -102,7 +88,7 @@ def plan(options: argparse.Namespace, version: int) -> list[Case]:
 class Job:
     """Runs one trial after the other on a cluster of its own."""
 
-    def __init__(self, options: argparse.Namespace, folder: Path, base_port: int) -> None:
+    def __init__(self, options: argparse.Namespace, folder: Path, base_port: int | None) -> None:
         election_timeout = "1s" if options.slow else "500ms"
         self.cluster = SupervisedCluster(options.binary, folder, base_port, election_timeout, options.heal)
         self.logs: Path | None = options.logs
@@ -171,8 +157,8 @@ def check(options: argparse.Namespace, scratch: Path) -> None:
     # Nodes will crash, and need leave no core.
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     began = time.monotonic()
-    base_port = options.base_port or free_base_port(options.jobs * PORTS_PER_JOB)
-    jobs = [Job(options, scratch / f"job-{at}", base_port + at * PORTS_PER_JOB) for at in range(options.jobs)]
+    base_ports = [options.base_port and options.base_port + at * PORTS_PER_JOB for at in range(options.jobs)]
+    jobs = [Job(options, scratch / f"job-{at}", base_port) for at, base_port in enumerate(base_ports)]
     with ThreadPoolExecutor(len(jobs)) as pool:
         try:
             version = min(pool.map(lambda job: job.baseline(options.seeds[0]).version, jobs))

@@ -62,7 +62,9 @@ def replicas(node: Node) -> list[Any]:
 
 
 class SupervisedCluster(Cluster):
-    def __init__(self, binary: Path, folder: Path, base_port: int, election_timeout: str, timeout_s: float) -> None:
+    def __init__(
+        self, binary: Path, folder: Path, base_port: int | None, election_timeout: str, timeout_s: float
+    ) -> None:
         """`timeout_s` bounds each command, and each wait for the cluster."""
         tables: dict[str, Mapping[str, object]] = {
             "cluster.timing": {"election_timeout": election_timeout},

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Goal: an etcd's snapshot becomes a keyspace with the same keys, revisions, leases and users; a bad file changes nothing.
-# Needs: etcd, or another one in ETCD; etcdctl and jq; ports 34379 to 34391.
+# Needs: etcd, or another one in ETCD; etcdctl and jq; ports 12779 to 12791.
 # Usage: tests/e2e/etcd-import.sh PATH/TO/polyraft
 set -euo pipefail
 # shellcheck source=tests/e2e/setup.sh
@@ -8,11 +8,11 @@ source "$(dirname "$0")/setup.sh"
 cd "$scratch"
 # Passwords take long to check on a busy machine.
 export ETCDCTL_API=3 ETCDCTL_DIAL_TIMEOUT=90s ETCDCTL_COMMAND_TIMEOUT=90s
-readonly OLD=127.0.0.1:34379 NEW=127.0.0.1:34390
+readonly OLD=127.0.0.1:12779 NEW=127.0.0.1:12790
 
 old() { etcdctl --endpoints "$OLD" "$@"; }
 new() { etcdctl --endpoints "$NEW" "$@"; }
-import() { "$POLYRAFT" keyspace import default "$@" --admin 127.0.0.1:34391 --token-file token; }
+import() { "$POLYRAFT" keyspace import default "$@" --admin 127.0.0.1:12791 --token-file token; }
 
 # describe old|new
 describe() {
@@ -33,17 +33,17 @@ refused() {
 }
 
 "${ETCD:-etcd}" --data-dir etcd --listen-client-urls "http://$OLD" --advertise-client-urls "http://$OLD" \
-    --listen-peer-urls http://127.0.0.1:34380 >etcd.log 2>&1 &
+    --listen-peer-urls http://127.0.0.1:12780 >etcd.log 2>&1 &
 "$POLYRAFT" certs init --cluster demo --dir certs >/dev/null
 "$POLYRAFT" certs issue --dir certs --node 1 >/dev/null
 (umask 077 && openssl rand -hex 24 >token)
 cat >node.toml <<END
 node_id = 1
 data_dir = "data"
-listen = "127.0.0.1:34389"
+listen = "127.0.0.1:12789"
 tls = { ca = "certs/ca.pem", cert = "certs/node-1.pem", key = "certs/node-1.key" }
-cluster = { name = "demo", nodes = [{ id = 1, address = "127.0.0.1:34389" }], groups = [{ id = 1, name = "default" }] }
-server = { client_listen = "$NEW", admin_listen = "127.0.0.1:34391", admin_access = { destroy_token_file = "token" } }
+cluster = { name = "demo", nodes = [{ id = 1, address = "127.0.0.1:12789" }], groups = [{ id = 1, name = "default" }] }
+server = { client_listen = "$NEW", admin_listen = "127.0.0.1:12791", admin_access = { destroy_token_file = "token" } }
 END
 "$POLYRAFT" node --config node.toml 2>node.log &
 for _ in $(seq 120); do

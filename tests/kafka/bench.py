@@ -26,7 +26,8 @@ from pathlib import Path
 from time import monotonic
 
 import script
-from cluster import Cluster, free_ports, require, wait_for
+from cluster import Cluster, require, wait_for
+from ports import free_ports
 from raw_client import Client
 from script import MIB, say
 from tools import HERE, KafkaBrokers, java_tool, kafka_version

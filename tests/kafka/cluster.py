@@ -15,7 +15,6 @@ from __future__ import annotations
 import json
 import secrets
 import signal
-import socket
 import subprocess
 import time
 import urllib.request
@@ -23,7 +22,8 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-HOST = "127.0.0.1"
+from ports import HOST, free_ports
+
 PORTS_PER_NODE = 4
 # Never through a proxy that the environment names.
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -51,17 +51,6 @@ def wait_for(what: str, condition: Callable[[], object], timeout_s: float = 60, 
             reason = f": {error}"
         require(time.monotonic() - began < timeout_s, f"waited {timeout_s:g} s for {what}{reason}")
         time.sleep(poll_s)
-
-
-def free_ports(count: int, base_port: int | None = None) -> list[int]:
-    """Consecutive ports from `base_port` on, or else ports that the kernel finds free."""
-    if base_port is not None:
-        return list(range(base_port, base_port + count))
-    sockets = [socket.create_server((HOST, 0)) for _ in range(count)]
-    ports = [each.getsockname()[1] for each in sockets]
-    for each in sockets:
-        each.close()
-    return ports
 
 
 def toml(value: object) -> str:

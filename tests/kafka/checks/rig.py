@@ -16,7 +16,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
 
-from cluster import PORTS_PER_NODE, Cluster, Failure, free_ports, require
+from cluster import PORTS_PER_NODE, Cluster, Failure, require
+from ports import free_ports
 from tools import HERE, KafkaBrokers, cached
 
 T = TypeVar("T")
