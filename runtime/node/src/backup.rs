@@ -86,7 +86,8 @@ pub struct RestoreOptions {
     /// **Delete** what groups and topics of the same names hold now. Without it only empty ones are replaced.
     pub replace: bool,
     /// With `replace`, also **delete** the writes to groups that an interrupted call has restored from this backup. Below cluster
-    /// version 13 any earlier call may have been interrupted: see [`BackupError::RestoredBefore`].
+    /// version 13 any earlier call may have been interrupted: see [`BackupError::RestoredBefore`]. From a folder of backups, the
+    /// newest is then taken even if the interrupted call used another.
     pub anew: bool,
     /// The name of the backup's cluster, if this one has another.
     pub from_cluster: Option<String>,

@@ -412,7 +412,13 @@ async fn a_backup_during_an_interrupted_replacement_is_not_taken_for_its_source(
     assert!(is_named(&first) && is_named(&second) && !is_named(&unwanted), "{refused}");
     assert_eq!(node.restore(&first, replacing.clone()).await.unwrap().skipped, ["idle", "jobs"]);
     assert_eq!(read(node, "jobs").await, "abc");
-    assert_eq!(node.restore(&dir, replacing).await.unwrap().backup.dir, second);
+    assert_eq!(node.restore(&dir, replacing.clone()).await.unwrap().backup.dir, second);
+    assert_eq!(read(node, "jobs").await, "ab");
+
+    interrupt(node, &first, replacing, "replicating").await;
+    let refused = refusal(node, dir.path(), restoring(|it| it.anew = true)).await;
+    assert!(refused.contains("is unfinished"), "{refused}");
+    node.restore(&dir, restoring(|it| (it.replace, it.anew) = (true, true))).await.unwrap();
     assert_eq!(read(node, "jobs").await, "ab");
     cluster.stop().await;
 }

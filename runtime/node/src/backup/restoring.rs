@@ -49,9 +49,12 @@ pub async fn restore(
     let left_out = history::left_out_partitions(&backup.manifest, &registry);
     let groups = select(&backup, &left_out, &catalogue.cluster, &options)?;
     let restorations = described(&groups, &registry, &options)?;
-    let has_notes = catalogue.cluster_version >= WITH_MOMENTS;
-    if backup.dir != dir && !options.anew && (has_notes || options.replace) {
-        let present = codec::decode_registry(&present).unwrap_or_default();
+    let present = codec::decode_registry(&present).unwrap_or_default();
+    let may_be_repetition = match options.replace {
+        true => !options.anew,
+        false => has_notes(&present),
+    };
+    if backup.dir != dir && may_be_repetition {
         check_no_other_restore(&present, &groups, &restorations, dir, &backup.dir).await?;
     }
     let meter = Meter::new("verifying", groups.len(), u64::MAX, &options.progress);
@@ -95,10 +98,15 @@ pub async fn restore(
     Ok(Restored { backup, restored, replaced, skipped, copying, warnings, has_settings })
 }
 
+/// Whether the registry stores which restores are unfinished.
+fn has_notes(present: &Registry) -> bool {
+    present.version() >= WITH_MOMENTS
+}
+
 /// The source of the unfinished restore of the group that has this name now. Without notes, any restore may be unfinished.
 fn unfinished_source(present: &Registry, restoration: &Restoration) -> Option<u64> {
     let group = present.group_named(restoration.name())?;
-    let source = match present.version() >= WITH_MOMENTS {
+    let source = match has_notes(present) {
         true => present.open_restore(group)?.0,
         false => present.restored_from(group).0,
     };
@@ -126,7 +134,7 @@ async fn check_no_other_restore(
     let earlier = blocking(move || history::with_sources(&dir, &sources)).await?;
     let earlier = Vec::from_iter(earlier.iter().map(|it| it.display().to_string()));
     let earlier = if earlier.is_empty() { "another backup".into() } else { earlier.join(" or ") };
-    let is = if present.version() >= WITH_MOMENTS { "is" } else { "may be" };
+    let is = if has_notes(present) { "is" } else { "may be" };
     Err(BackupError::Unfit {
         dir: above.to_owned(),
         why: format!(
