@@ -136,7 +136,7 @@ impl Cluster {
             tokio::select! {
                 biased;
                 created = self.create(internal) => created,
-                topic = self.await_existing(internal) => Ok(topic),
+                topic = self.await_metadata(|| self.existing(internal)) => Ok(topic),
             }
         };
         timeout(READY_MAX, found).await.unwrap_or_else(|_| {
@@ -147,15 +147,6 @@ impl Cluster {
                 }
             }))
         })
-    }
-
-    async fn await_existing(&self, internal: &Internal) -> Topic {
-        loop {
-            sleep(REGISTRY_POLL).await;
-            if let Some(topic) = self.existing(internal) {
-                return topic;
-            }
-        }
     }
 
     async fn create(&self, internal: &Internal) -> Result<Topic, Unavailable> {
