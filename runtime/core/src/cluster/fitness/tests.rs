@@ -72,7 +72,7 @@ impl Nodes {
     }
 }
 
-fn led_by(leader: u64, states: [SyncState; 3]) -> Leadership {
+fn led_by<const N: usize>(leader: u64, states: [SyncState; N]) -> Leadership {
     let replica = |(node, state)| ReplicaSync { node: id(node), is_voter: true, state };
     let replicas = (1..).zip(states).map(replica).collect();
     Leadership { leader: id(leader), term: Term::new(1), replicas }
@@ -239,10 +239,19 @@ fn a_group_cannot_do_without_its_last_voter_in_sync_that_has_a_listener() {
     };
     nodes.at(2).set_obstacle(KIND, Obstacle::NoListener, true);
     assert_eq!(without(&mut nodes, 1, [InSync; 3]), None);
-    assert!(without(&mut nodes, 1, [InSync, InSync, CatchingUp]).is_some());
     nodes.at(3).set_obstacle(KIND, Obstacle::NoListener, true);
     assert_eq!(without(&mut nodes, 1, [InSync; 3]), Some(Outage::NoListener { leader: id(2) }));
     assert_eq!(without(&mut nodes, 3, [InSync; 3]), None);
+
+    let mut nodes = Nodes::new(5);
+    (2..=4).for_each(|node| nodes.at(node).set_obstacle(KIND, Obstacle::NoListener, true));
+    nodes.pass(200);
+    let without_leader = |last| {
+        let led = led_by(1, [InSync, InSync, InSync, InSync, last]);
+        nodes.tables[0].outage_without(Some(&led), (KIND, 1), &[id(1)].into())
+    };
+    assert_eq!(without_leader(InSync), None);
+    assert_eq!(without_leader(CatchingUp), Some(Outage::NoListener { leader: id(2) }));
 }
 
 #[test]
