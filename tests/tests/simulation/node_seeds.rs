@@ -31,6 +31,12 @@ fn passed(workload: Workload, seed: u64) -> Report {
     report
 }
 
+/// The leader's clock is 4 s ahead for a while, and its log stalls.
+#[test]
+fn append_times_do_not_fall_under_the_next_leader() {
+    passed(Workload::Kafka, 2_000_285);
+}
+
 #[test]
 fn a_hundred_seeds_hold() {
     let (mut totals, mut keys) = (Counts::default(), 0);

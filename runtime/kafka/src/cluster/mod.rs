@@ -171,6 +171,11 @@ impl Cluster {
         self.node.fitness().time_ms()
     }
 
+    /// The time that this node's log entries get: where two clocks differ and no majority decides, the earlier one.
+    pub fn log_time_ms(&self) -> u64 {
+        self.node.fitness().expiry_time_ms().unwrap_or_else(|| self.now_ms())
+    }
+
     /// The time by which records and offsets expire; 0 while this node's clock cannot be checked.
     pub fn expiry_ms(&self) -> u64 {
         self.node.fitness().expiry_time_ms().unwrap_or(0)

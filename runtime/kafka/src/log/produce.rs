@@ -227,11 +227,11 @@ impl Logs {
             // The batches of earlier leaders must be applied here first.
             replica.ask(Query::default()).await.map_err(|code| refusal(code, ""))?;
         }
-        let applied_ms = tail.summary().active.map_or(0, |active| active.appended_ms);
+        let applied_ms = tail.summary().last_append_time_ms();
         // Held until the batch is queued, so that the log has the order of the times.
         let mut last = tail.append_time();
         let floor_ms = if Mutation::AppendTimeFalls.is_on() { 0 } else { last.ms.max(applied_ms) };
-        (last.epoch, last.ms) = (replica.epoch, floor_ms.max(self.cluster.now_ms()));
+        (last.epoch, last.ms) = (replica.epoch, floor_ms.max(self.cluster.log_time_ms()));
         Ok(submit(&records::with_append_time(batch, last.ms as i64)))
     }
 

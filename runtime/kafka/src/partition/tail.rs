@@ -23,6 +23,9 @@ const RECENT_MAX: usize = 32;
 /// Bytes that producers may have in flight to one partition. More wait, and so do their connections.
 pub const IN_FLIGHT_BYTES_MAX: usize = 8 << 20;
 
+/// How far an append time can be ahead of its entry's time. Both come from clocks that are within 5 s of the cluster's.
+const APPEND_TIME_LEAD_MAX_MS: u64 = 60_000;
+
 /// The tails of one node.
 #[derive(Default)]
 pub struct Tails(Mutex<BTreeMap<(TopicId, u32), Weak<Tail>>>);
@@ -103,6 +106,14 @@ impl Tails {
 }
 
 impl Summary {
+    /// No batch has a later append time.
+    pub fn last_append_time_ms(&self) -> u64 {
+        let Some(Segment { appended_ms, max_timestamp, .. }) = self.active else { return 0 };
+        // A timestamp that is further ahead is a producer's, from before the topic had `LogAppendTime`.
+        let is_append_time = |ms: &u64| ms.saturating_sub(appended_ms) <= APPEND_TIME_LEAD_MAX_MS;
+        u64::try_from(max_timestamp).ok().filter(is_append_time).unwrap_or(0).max(appended_ms)
+    }
+
     /// The oldest segment, if `trim` removes it.
     pub fn due(&self, trim: &Trim) -> Option<Segment> {
         self.oldest.filter(|oldest| trim.takes(oldest, self.start, self.bytes))
@@ -182,5 +193,19 @@ impl Waiter {
 
     pub async fn wait(&self) {
         self.enough.notified().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_leader_goes_on_from_the_last_append_time_but_not_from_a_producers_time() {
+        let after = |max_timestamp| {
+            let active = Segment { appended_ms: 1_000, max_timestamp, ..Segment::default() };
+            Summary { active: Some(active), ..Summary::default() }.last_append_time_ms()
+        };
+        assert_eq!([-1, 900, 5_000, 3_600_000].map(after), [1_000, 1_000, 5_000, 1_000]);
     }
 }
