@@ -56,6 +56,8 @@ PROSE = {
     "A wrong log",
     "Copies of data directories",
     "What is checked",
+    "One service",
+    "Other nodes",
     "Values and variables",
     "Node keys",
     "Cluster keys",
