@@ -110,6 +110,10 @@ impl StateMachine for Leased {
         self.machine.compares_row(key)
     }
 
+    fn missing_machine_reason(&self) -> Option<&str> {
+        self.machine.missing_machine_reason()
+    }
+
     fn own_storage(&mut self) -> Option<&mut dyn OwnStorage> {
         self.machine.own_storage()
     }

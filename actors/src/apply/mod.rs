@@ -2,6 +2,7 @@
 
 pub(crate) mod backlog;
 pub(crate) mod config;
+pub(crate) mod factory;
 mod flush_progress;
 pub(crate) mod machine_lease;
 pub mod progress;

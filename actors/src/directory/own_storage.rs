@@ -28,6 +28,9 @@ pub(crate) struct StorageFacts {
 impl StorageFacts {
     /// Records what a new machine says of its storage.
     pub fn note(&self, machine: &mut dyn StateMachine) {
+        if machine.missing_machine_reason().is_some() {
+            return;
+        }
         if let Some(own) = machine.own_storage() {
             self.has_snapshots.store(own.supports_snapshots(), SeqCst);
             self.mark_own();

@@ -29,6 +29,7 @@ use polyraft_core::wire::outbox::OutboxLimits;
 use tokio::sync::watch;
 
 use crate::apply::config::ApplierConfig;
+use crate::apply::factory::make_machine;
 use crate::cluster::bootstrap::{BootstrapPorts, Bootstrapper};
 use crate::cluster::cluster_memory::ClusterMemory;
 use crate::cluster::handle::ClusterHandle;
@@ -535,7 +536,7 @@ impl NodeParts {
     ) -> Executor {
         let mut machine = match group {
             REGISTRY_GROUP => Box::new(RegistryMachine::default()),
-            _ => (self.machine)(group, &cell.status().name),
+            _ => make_machine(|| (self.machine)(group, &cell.status().name)),
         };
         cell.storage.note(&mut *machine);
         Executor::new(group, wrap(machine), state).behind_gate(self.fencing.gate(group))

@@ -92,6 +92,8 @@ impl Default for TopicSettings {
 pub fn check(settings: &BTreeMap<String, String>) -> Result<(), String> {
     settings.iter().try_for_each(|(name, value)| match name.as_str() {
         MIN_IN_SYNC => Err(format!("{MIN_IN_SYNC}={}: use --min-in-sync instead", quoted(value))),
+        // The runtime's own, which cannot be removed.
+        polyraft::KEY_PARTITIONS_SETTING => Ok(()),
         _ => Setting::named(name)?.check(value),
     })
 }

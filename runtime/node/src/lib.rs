@@ -74,6 +74,7 @@ pub mod test_hooks;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod tls;
+mod topic_handle;
 pub mod typed;
 mod wrappers;
 
@@ -104,6 +105,7 @@ pub use node_status::{CertificateStatus, LogWriterStatus, NodeStatus};
 pub use polyraft_actors::control::maintenance::comparison::{Comparison, Difference};
 pub use polyraft_actors::metric_catalogue::{self, Stage};
 pub use polyraft_actors::proposals::proposal_trace::{ProposalTrace, StageSpan, TraceSink};
+pub use polyraft_core::apply::no_machine::NoMachine;
 pub use polyraft_core::cluster::ack::Ack;
 pub use polyraft_core::cluster::balancer::BalanceConfig;
 pub use polyraft_core::cluster::bootstrap::{LeaveOutError, WaitReason, WaitsFor};
@@ -124,7 +126,7 @@ pub use polyraft_core::cluster::registry::{
 pub use polyraft_core::cluster::risk::{Loss, Risk};
 pub use polyraft_core::cluster::skip::ReplicaError;
 pub use polyraft_core::cluster::topic::{
-    PartitionName, PartitionSpec, Topic, TopicConfig, TopicId, TopicSpec,
+    KEY_PARTITIONS_SETTING, PartitionName, PartitionSpec, Topic, TopicConfig, TopicId, TopicSpec,
 };
 pub use polyraft_core::entry::{Configuration, Member};
 pub use polyraft_core::error::{ProposeError, ReadError, with_causes};
@@ -177,6 +179,7 @@ pub use polyraft_transport::{
 };
 #[doc(inline)]
 pub use tls::certificates;
+pub use topic_handle::{TopicError, TopicHandle};
 
 /// The examples of the documents compile too.
 #[cfg(doctest)]

@@ -76,7 +76,7 @@ const TRANSFER_PAUSE: Duration = Duration::from_millis(50);
 /// | identity and settings | [`id`](Self::id), [`cluster`](Self::cluster), [`config`](Self::config), [`batching`](Self::batching), [`set_batching`](Self::set_batching), [`reload_certificates`](Self::reload_certificates) |
 /// | finding groups | [`group`](Self::group), [`group_by_id`](Self::group_by_id), [`groups`](Self::groups), [`find_group`](Self::find_group) |
 /// | changing groups | [`ensure_group`](Self::ensure_group), [`add_spread_group`](Self::add_spread_group), [`add_group`](Self::add_group), [`add_groups`](Self::add_groups), [`move_group`](Self::move_group), [`move_groups`](Self::move_groups), [`cancel_move`](Self::cancel_move), [`remove_group`](Self::remove_group), [`remove_groups`](Self::remove_groups) |
-/// | topics | [`create_topic`](Self::create_topic), [`create_topics`](Self::create_topics), [`alter_topic`](Self::alter_topic), [`add_partitions`](Self::add_partitions), [`delete_topic`](Self::delete_topic), [`partition`](Self::partition) |
+/// | topics | [`ensure_topic`](Self::ensure_topic), [`create_topic`](Self::create_topic), [`create_topics`](Self::create_topics), [`alter_topic`](Self::alter_topic), [`add_partitions`](Self::add_partitions), [`delete_topic`](Self::delete_topic), [`partition`](Self::partition) |
 /// | metadata | [`metadata`](Self::metadata), [`read_metadata`](Self::read_metadata), [`watch_metadata`](Self::watch_metadata), [`registry`](Self::registry), [`known_nodes`](Self::known_nodes) |
 /// | nodes | [`add_node`](Self::add_node), [`drain`](Self::drain), [`undrain`](Self::undrain), [`risks_of`](Self::risks_of), [`change`](Self::change), [`force_change`](Self::force_change), [`cancel_removal`](Self::cancel_removal) |
 /// | leaders and balance | [`leadership`](Self::leadership), [`replication`](Self::replication), [`move_leader`](Self::move_leader), [`set_preferred_leader`](Self::set_preferred_leader), [`hand_over`](Self::hand_over), [`spread_group`](Self::spread_group), [`plan_balance`](Self::plan_balance), [`pause_balancing`](Self::pause_balancing), [`resume_balancing`](Self::resume_balancing) |
@@ -117,7 +117,7 @@ impl Node {
     ///
     /// `machine` makes the state machine of a group; it is called again whenever one is rebuilt, on
     /// a thread of the node's that it should not block. The spec it is given names the group, not
-    /// its nodes.
+    /// its nodes. To refuse a group, return a [`NoMachine`](crate::NoMachine). A panic counts as one of [`StateMachine::open`].
     ///
     /// # Errors
     /// See [`StartError`].

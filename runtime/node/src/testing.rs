@@ -3,6 +3,7 @@
 //! | to | use |
 //! |---|---|
 //! | run it on three nodes, under crashes and partitions | [`Simulation`] |
+//! | run a whole service: its groups, duties and clients, and a restore | [`ServiceSimulation`] |
 //! | check a list of commands, without nodes | [`check`] |
 //! | call it directly in a unit test | [`MemoryState`] |
 //!
@@ -17,12 +18,14 @@ mod faults;
 pub mod harness;
 mod memory_state;
 mod recording;
+mod service;
 mod simulation;
 
 pub use conformance::check;
 pub use failure::Failure;
 pub use faults::Summary;
 pub use memory_state::MemoryState;
+pub use service::{Service, ServiceSimulation};
 pub use simulation::Simulation;
 
 #[cfg(doctest)]

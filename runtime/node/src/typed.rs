@@ -1,12 +1,13 @@
 //! Typed commands and answers, by serde or prost: a thin layer over [`StateMachine`] and [`GroupHandle`].
 //!
 //! Implement [`Machine`], give the node a [`Typed`] of it, and call it through [`GroupHandle::typed`]. The example
-//! `job_queue` is a whole program. For batches, stale reads or your own storage, use the byte API with [`Format`].
+//! `job_queue` is a whole program. For your own storage, use the byte API with [`Format`].
 
 use std::marker::PhantomData;
 
 use bytes::Bytes;
 use polyraft_core::error::{ProposeError, ReadError};
+use polyraft_core::ids::{LogIndex, Term};
 use polyraft_core::limits::FEED_BYTES_DEFAULT;
 use polyraft_core::ports::state_machine::{
     ApplyContext, ApplyError, Response, State, StateMachine,
@@ -14,7 +15,7 @@ use polyraft_core::ports::state_machine::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::group_handle::GroupHandle;
+use crate::group_handle::{AppliedBatch, GroupHandle};
 
 /// An encoding of `T`. Logs keep commands, so later versions of a program must read earlier ones.
 pub trait Format<T> {
@@ -76,7 +77,7 @@ pub trait Machine: Send + 'static {
     /// What a query returns.
     type Answer;
 
-    /// Applies a command. To refuse it, return [`ApplyError::reject`].
+    /// Applies a command. To refuse it, return [`ApplyError::reject`] with a text, or [`reject`] with a value.
     fn apply(
         &mut self,
         state: &mut dyn State,
@@ -185,6 +186,32 @@ impl<M: Machine> StateMachine for Typed<M> {
     }
 }
 
+/// Refuses a command with a value, which the caller gets from [`CallError::rejection`]. It travels as JSON, whatever the machine's format.
+///
+/// # Examples
+/// ```
+/// # use polyraft::{ApplyError, typed::{self, CallError}};
+/// #[derive(serde::Serialize, serde::Deserialize)]
+/// enum Refusal { NoFunds { balance: u64 } }
+///
+/// fn withdraw(balance: u64, amount: u64) -> Result<u64, ApplyError> {
+///     balance.checked_sub(amount).ok_or_else(|| typed::reject(&Refusal::NoFunds { balance }))
+/// }
+///
+/// fn explain(error: &CallError) -> String {
+///     match error.rejection() {
+///         Some(Refusal::NoFunds { balance }) => format!("you have only {balance}"),
+///         None => error.to_string(),
+///     }
+/// }
+/// ```
+pub fn reject(why: &impl Serialize) -> ApplyError {
+    match serde_json::to_string(why) {
+        Ok(json) => ApplyError::reject(json),
+        Err(error) => ApplyError::reject(format!("the reason cannot be encoded: {error}")),
+    }
+}
+
 /// Why a typed call has no result.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -209,6 +236,35 @@ pub enum CallError {
     Read(#[from] ReadError),
 }
 
+impl CallError {
+    /// The value that the machine has given to [`reject`]. `None` for any other error, and for a reason that is no `T`, such as the
+    /// runtime's text about a key that is too long.
+    pub fn rejection<T: DeserializeOwned>(&self) -> Option<T> {
+        let Self::Rejected { reason } = self else { return None };
+        serde_json::from_str(reason).ok()
+    }
+}
+
+/// The result of a proposal, with its position in the log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Indexed<T> {
+    /// The entry that carried it, for [`GroupHandle::feed`] or [`GroupHandle::read_behind`].
+    pub index: LogIndex,
+    /// The entry's term.
+    pub term: Term,
+    /// The position of its first command within the entry, from 0.
+    pub sub_index: u32,
+    /// What the machine has returned.
+    pub output: T,
+}
+
+impl<T> Indexed<T> {
+    fn of(batch: &AppliedBatch, output: T) -> Self {
+        Self { index: batch.index, term: batch.term, sub_index: batch.first_sub_index, output }
+    }
+}
+
 /// A group whose machine is an `M`. A cheap clone.
 #[derive(Debug)]
 pub struct TypedGroup<M> {
@@ -230,23 +286,65 @@ impl<M: Machine> Clone for TypedGroup<M> {
 }
 
 impl<M: Machine> TypedGroup<M> {
+    /// The handle without types, for its status, feed and sessions.
+    pub fn group(&self) -> &GroupHandle {
+        &self.group
+    }
+
     /// As [`GroupHandle::propose`].
     ///
     /// # Errors
     /// See [`CallError`].
     pub async fn propose(&self, command: &M::Command) -> Result<M::Output, CallError> {
-        let command = M::Format::encode(command).map_err(CallError::Request)?;
-        // What cannot be read back would fault every replica.
-        <M::Format as Format<M::Command>>::decode(&command).map_err(CallError::Request)?;
-        match self.group.propose(command).await?.response {
-            Response::Accepted(output) => M::Format::decode(&output).map_err(|why| {
-                let start = String::from_utf8_lossy(&output[..output.len().min(200)]);
-                CallError::Answer(ApplyError::other(format!("{why}; it begins with {start:?}")))
-            }),
-            Response::Rejected(why) => {
-                Err(CallError::Rejected { reason: String::from_utf8_lossy(&why).into() })
-            }
-        }
+        Ok(self.propose_indexed(command).await?.output)
+    }
+
+    /// As [`Self::propose`], with the command's position in the log.
+    ///
+    /// # Errors
+    /// See [`CallError`].
+    pub async fn propose_indexed(
+        &self,
+        command: &M::Command,
+    ) -> Result<Indexed<M::Output>, CallError> {
+        let applied = self.group.propose(Self::encode(command)?).await?;
+        let output = Self::decode(&applied.response)?;
+        Ok(Indexed {
+            index: applied.index,
+            term: applied.term,
+            sub_index: applied.sub_index,
+            output,
+        })
+    }
+
+    /// As [`GroupHandle::propose_batch`]: one result for each command, in order.
+    ///
+    /// # Errors
+    /// The outer error is that of the whole proposal. A command's own is [`CallError::Rejected`] or [`CallError::Answer`].
+    pub async fn propose_batch(
+        &self,
+        commands: &[M::Command],
+    ) -> Result<Indexed<Vec<Result<M::Output, CallError>>>, CallError> {
+        let commands = commands.iter().map(Self::encode).collect::<Result<_, _>>()?;
+        let batch = self.group.propose_batch(commands).await?;
+        Ok(Indexed::of(&batch, batch.responses.iter().map(Self::decode).collect()))
+    }
+
+    /// As [`GroupHandle::propose_atomic`]: all commands take effect, or none.
+    ///
+    /// # Errors
+    /// See [`CallError`]. [`CallError::Rejected`] has the reason of the command that was refused.
+    pub async fn propose_atomic(
+        &self,
+        commands: &[M::Command],
+    ) -> Result<Indexed<Vec<M::Output>>, CallError> {
+        let commands = commands.iter().map(Self::encode).collect::<Result<_, _>>()?;
+        let batch = self.group.propose_atomic(commands).await?;
+        // The other commands of a refused proposal are rejected without a reason.
+        let has_reason = |it: &&Response| !it.is_accepted() && !it.body().is_empty();
+        let cause = batch.responses.iter().find(has_reason);
+        let outputs = cause.into_iter().chain(&batch.responses).map(Self::decode);
+        Ok(Indexed::of(&batch, outputs.collect::<Result<_, _>>()?))
     }
 
     /// As [`GroupHandle::read`].
@@ -256,5 +354,33 @@ impl<M: Machine> TypedGroup<M> {
     pub async fn read(&self, query: &M::Query) -> Result<M::Answer, CallError> {
         let query = M::Format::encode(query).map_err(CallError::Request)?;
         M::Format::decode(&self.group.read(query).await?).map_err(CallError::Answer)
+    }
+
+    /// As [`GroupHandle::read_stale`].
+    ///
+    /// # Errors
+    /// See [`CallError`].
+    pub async fn read_stale(&self, query: &M::Query) -> Result<M::Answer, CallError> {
+        let query = M::Format::encode(query).map_err(CallError::Request)?;
+        M::Format::decode(&self.group.read_stale(query).await?).map_err(CallError::Answer)
+    }
+
+    fn encode(command: &M::Command) -> Result<Bytes, CallError> {
+        let command = M::Format::encode(command).map_err(CallError::Request)?;
+        // What cannot be read back would fault every replica.
+        <M::Format as Format<M::Command>>::decode(&command).map_err(CallError::Request)?;
+        Ok(command)
+    }
+
+    fn decode(response: &Response) -> Result<M::Output, CallError> {
+        match response {
+            Response::Accepted(output) => M::Format::decode(output).map_err(|why| {
+                let start = String::from_utf8_lossy(&output[..output.len().min(200)]);
+                CallError::Answer(ApplyError::other(format!("{why}; it begins with {start:?}")))
+            }),
+            Response::Rejected(why) => {
+                Err(CallError::Rejected { reason: String::from_utf8_lossy(why).into() })
+            }
+        }
     }
 }

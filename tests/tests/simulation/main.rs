@@ -20,6 +20,8 @@ mod job_queue;
 mod node_seeds;
 mod placement;
 mod second_opinion;
+mod service_kit;
 mod stale_logs;
 mod test_kit;
+mod topic_handles;
 mod traces;

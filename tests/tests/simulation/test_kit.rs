@@ -33,6 +33,8 @@ enum Flaw {
     Panics,
     Fails,
     OwnStorage,
+    RestoreWritesSeconds,
+    RestoreFails,
 }
 
 /// A set of names with a cache. It rejects the name "bad"; a query counts the names.
@@ -98,6 +100,23 @@ impl StateMachine for Names {
 
     fn query(&self, _: &dyn State, _: &[u8]) -> Result<Bytes, ApplyError> {
         Ok(self.cache.len().to_string().into())
+    }
+
+    fn after_restore(
+        &mut self,
+        state: &mut dyn State,
+        at: &ApplyContext,
+    ) -> Result<(), ApplyError> {
+        let restore = state.last_restore().expect("it is being told of one");
+        assert!(restore.kept_upto < restore.resumed_after && restore.resumed_after < at.index);
+        match self.flaw {
+            Flaw::RestoreWritesSeconds => {
+                let now = UNIX_EPOCH.elapsed().expect("after 1970").as_secs();
+                Ok(state.put(b"restored", now.to_string().into())?)
+            }
+            Flaw::RestoreFails => Err(ApplyError::reject("no restores")),
+            _ => Ok(()),
+        }
     }
 
     fn own_storage(&mut self) -> Option<&mut dyn OwnStorage> {
@@ -190,6 +209,14 @@ fn reads_outlast_every_fault() {
 fn a_clock_in_whole_seconds_is_found() {
     let parts = ["command b\"a\"", "put b\"a\"", "reads the clock", "SIMULATION_SEED=7"];
     assert_reports(simulation(Flaw::WritesSeconds).try_run(short_workload), &parts);
+}
+
+#[test]
+fn a_restore_that_reads_the_clock_or_fails_is_found() {
+    let parts = ["`after_restore` has two results", "put b\"restored\"", "reads the clock"];
+    assert_reports(simulation(Flaw::RestoreWritesSeconds).try_run(short_workload), &parts);
+    let parts = ["`after_restore` failed", "no restores"];
+    assert_reports(check(names(Flaw::RestoreFails), ["a"]), &parts);
 }
 
 #[test]

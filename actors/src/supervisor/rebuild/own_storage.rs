@@ -4,7 +4,6 @@
 //!
 //! Promise: the storage has one user, even if the supervisor dies while a job runs.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +15,7 @@ use polyraft_core::ports::{GroupState, StateFlush};
 use tokio::sync::oneshot;
 
 use super::RebuildError;
+use crate::apply::factory::make_machine;
 use crate::directory::GroupCell;
 use crate::node::node_parts::NodeParts;
 
@@ -56,10 +56,11 @@ pub(super) async fn destroy(
     }
     let destroying = on_worker(parts, cell, move |parts, cell| {
         // A group whose machine cannot be made must stay removable.
-        match catch_unwind(AssertUnwindSafe(|| (parts.machine)(group, &cell.status().name))) {
-            Ok(machine) => own_snapshot::destroy(machine).map_err(failure)?,
-            Err(_) => {
-                tracing::warn!(%group, "no machine can be made: its own storage, if any, stays")
+        let machine = make_machine(|| (parts.machine)(group, &cell.status().name));
+        match machine.missing_machine_reason() {
+            None => own_snapshot::destroy(machine).map_err(failure)?,
+            Some(why) => {
+                tracing::warn!(%group, why, "no machine can be made: its own storage, if any, stays")
             }
         }
         cell.storage.mark_destroyed();

@@ -6,6 +6,7 @@ pub mod feed;
 pub mod files;
 pub mod gate;
 mod machine_state;
+pub mod no_machine;
 pub mod own_snapshot;
 mod restored;
 mod rows;

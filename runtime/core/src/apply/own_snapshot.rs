@@ -208,6 +208,9 @@ fn piece_key(cut: LogIndex, number: u64) -> BufferedKey {
 }
 
 fn importer(machine: &mut dyn StateMachine) -> Result<&mut dyn OwnStorage, ApplyError> {
+    if let Some(why) = machine.missing_machine_reason() {
+        return Err(failed("import", why));
+    }
     let own = machine.own_storage().filter(|own| own.supports_snapshots());
     own.ok_or_else(|| failed("import", "this node's machine does not support snapshots"))
 }

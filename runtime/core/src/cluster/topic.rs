@@ -21,6 +21,10 @@ pub const METADATA_BYTES_MAX: usize = 16 << 10;
 /// Most partitions that one call creates.
 pub const BATCH_PARTITIONS_MAX: usize = 10_000;
 
+/// The key in a topic's [settings](TopicConfig::settings) whose value says over how many partitions its keys are spread. Once set,
+/// it cannot be changed or removed.
+pub const KEY_PARTITIONS_SETTING: &str = "polyraft.key.partitions";
+
 const PREFIX: &str = "__t/";
 
 /// A topic's random id. It prints as 32 hexadecimal digits.
@@ -202,6 +206,21 @@ impl TopicSpec {
     pub fn new(name: impl Into<String>, kind: impl Into<String>) -> Self {
         let (config, pinned) = Default::default();
         Self { name: name.into(), kind: kind.into(), partitions: 1, config, pinned }
+    }
+
+    /// The topic's name.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// The kind of its partitions.
+    pub fn kind(&self) -> &str {
+        &self.kind
+    }
+
+    /// How many partitions it is to have.
+    pub fn partition_count(&self) -> u32 {
+        self.partitions
     }
 
     /// Sets the number of partitions, 1 to 10,000.

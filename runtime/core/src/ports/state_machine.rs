@@ -201,6 +201,12 @@ pub trait StateMachine: Send + 'static {
         true
     }
 
+    /// Why this only stands in for the group's machine, and says nothing about that one's storage.
+    #[doc(hidden)]
+    fn missing_machine_reason(&self) -> Option<&str> {
+        None
+    }
+
     /// The storage of its own, if the machine has one; always, or never. Without one all of its state
     /// is in [`State`], which is what most machines want.
     fn own_storage(&mut self) -> Option<&mut dyn OwnStorage> {

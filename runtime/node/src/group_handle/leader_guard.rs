@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use polyraft_core::ids::Term;
-use polyraft_core::status::Role;
+use polyraft_core::status::{GroupStatus, Role};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::timeout;
 
@@ -32,7 +32,7 @@ impl GroupHandle {
     /// Dropping the future is safe.
     ///
     /// # Examples
-    /// Run this on every node:
+    /// Run this on every node. For the partitions of a topic, see [`TopicHandle::lead`](crate::TopicHandle::lead).
     ///
     /// ```
     /// # async fn run(group: polyraft::GroupHandle) {
@@ -57,13 +57,19 @@ impl GroupHandle {
                 let _ = timeout(GONE_POLL, events.recv()).await; // The status says what was missed.
                 continue;
             }
-            let mut guard = LeaderGuard { group: self.clone(), term: status.term };
-            guard.group.group.term = Some(status.term);
-            if guard.run(self.await_applied(status.last)).await.is_some() {
+            if let Some(guard) = self.lead_in(&status).await {
                 return Some(guard);
             }
         }
         None
+    }
+
+    /// The guard for the term of a leader's `status`, once its log is applied; `None` if the leadership ends first.
+    pub(crate) async fn lead_in(&self, status: &GroupStatus) -> Option<LeaderGuard> {
+        let mut guard = LeaderGuard { group: self.clone(), term: status.term };
+        guard.group.group.term = Some(status.term);
+        guard.run(self.await_applied(status.last)).await?;
+        Some(guard)
     }
 }
 

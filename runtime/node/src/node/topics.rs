@@ -100,7 +100,7 @@ impl Node {
 
     /// Replaces the configuration of a topic that has this epoch. The balancer then brings the partitions to a new spread. A
     /// new minimum counts on this node at once, and on others when they have read it. An identical configuration changes
-    /// nothing, and keeps the epoch.
+    /// nothing, and keeps the epoch. [`KEY_PARTITIONS_SETTING`](crate::KEY_PARTITIONS_SETTING) must stay as it is.
     ///
     /// # Errors
     /// As for [`Node::create_topic`].
@@ -136,11 +136,11 @@ impl Node {
             }
         }
         let alter = |registry: &Registry| {
-            Ok(vec![TopicDraft::alter(
+            Ok(vec![TopicDraft::checked_alter(
                 registry.topic_at(topic, epoch)?,
                 config.clone(),
                 self.random(),
-            )])
+            )?])
         };
         Ok(self.put_topics(alter).await?.remove(0))
     }

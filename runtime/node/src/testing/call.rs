@@ -12,15 +12,18 @@ use bytes::Bytes;
 use polyraft_core::error::panic_text;
 
 use super::memory_state::Files;
-use crate::{ApplyContext, ApplyError, Response, State, StateError, with_causes};
+use crate::{
+    ApplyContext, ApplyError, Response, Restore, State, StateError, StateMachine, with_causes,
+};
 
 /// Keys with their values; `None` for an absent key.
 pub(super) type Rows = BTreeMap<Bytes, Option<Bytes>>;
 
 pub(super) enum Call {
-    /// With the rows that the runtime has loaded or rolled back before it, and all files.
-    Open(Rows, Files),
+    /// With the rows that the runtime has loaded or rolled back before it, all files, and the last restore.
+    Open(Rows, Files, Option<Restore>),
     Apply(ApplyContext, Bytes),
+    AfterRestore(ApplyContext, Option<Restore>),
     Query(Bytes),
 }
 
@@ -82,6 +85,19 @@ impl Outcome {
             write_rows(state, &before);
         }
         (result, outcome)
+    }
+
+    pub fn of_restore(
+        machine: &mut dyn StateMachine,
+        state: &mut dyn State,
+        context: &ApplyContext,
+    ) -> Observed<()> {
+        let (result, outcome) = Self::of_apply(state, |state| {
+            // Every error faults the group here, also one that would reject a command.
+            machine.after_restore(state, context).map_err(ApplyError::other)?;
+            Ok(Response::Accepted(Bytes::new()))
+        });
+        (result.map(drop), outcome)
     }
 
     fn of_response(result: &Result<Response, ApplyError>) -> Self {
@@ -164,6 +180,7 @@ impl fmt::Display for Call {
                     excerpt(&format!("{command:?}"), 0)
                 )
             }
+            Self::AfterRestore(..) => f.write_str("`after_restore`"),
             Self::Query(query) => write!(f, "query {}", excerpt(&format!("{query:?}"), 0)),
         }
     }
@@ -295,7 +312,7 @@ impl State for TrackedState<'_> {
         self.state.file_lengths()
     }
 
-    fn last_restore(&self) -> Option<crate::Restore> {
+    fn last_restore(&self) -> Option<Restore> {
         self.state.last_restore()
     }
 

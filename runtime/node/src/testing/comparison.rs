@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::call::{Call, Outcome, Verdict, excerpt, write_rows};
 use super::memory_state::MemoryState;
 use super::recording::{Record, Recording};
-use crate::{Response, State, StateMachine};
+use crate::{ApplyContext, GroupSpec, LogIndex, Response, Restore, State, StateMachine, Term};
 
 /// `open` may scan the whole state, so only this many calls get a new machine each.
 const REOPENED_CALLS: usize = 3_000;
@@ -35,7 +35,7 @@ enum Replay {
 }
 
 pub(super) struct Comparison<'a> {
-    make: &'a dyn Fn() -> Machine,
+    make: &'a dyn Fn(&GroupSpec) -> Machine,
     recording: Recording,
     /// For the first replay. Made early, so that a machine that measures its own age differs too.
     aged: Vec<Machine>,
@@ -43,9 +43,47 @@ pub(super) struct Comparison<'a> {
 }
 
 impl<'a> Comparison<'a> {
-    pub fn new(make: &'a dyn Fn() -> Machine, recording: Recording) -> Self {
-        let aged = recording.machines.iter().map(|_| make()).collect();
-        Self { make, recording, aged, ignores_queries: false }
+    pub fn new(make: &'a dyn Fn(&GroupSpec) -> Machine, recording: Recording) -> Self {
+        let mut this = Self { make, recording, aged: Vec::new(), ignores_queries: false };
+        this.aged = this.make_all();
+        this.add_restore();
+        this
+    }
+
+    fn make_one(&self, machine: usize) -> Machine {
+        (self.make)(&self.recording.machines[machine].group)
+    }
+
+    fn make_all(&self) -> Vec<Machine> {
+        (0..self.recording.machines.len()).map(|machine| self.make_one(machine)).collect()
+    }
+
+    /// Ends a run that has had no restore with a call of `after_restore`, on the state behind its last command.
+    fn add_restore(&mut self) {
+        let records = &self.recording.records;
+        if records
+            .iter()
+            .any(|it| it.outcome.has_failed() || matches!(it.call, Call::AfterRestore(..)))
+        {
+            return;
+        }
+        let last_command = records.iter().rev().find_map(|record| match record.call {
+            Call::Apply(context, _) => Some((record.machine, context)),
+            _ => None,
+        });
+        let Some((number, last)) = last_command else { return };
+        let (mut machine, mut state) = (self.make_one(number), MemoryState::default());
+        for record in records.iter().filter(|record| record.machine == number) {
+            Replay::Same.repeat(record, &mut *machine, &mut state);
+        }
+        // As in a real restore, the log goes on at about the time in microseconds, and the terms at that in milliseconds.
+        let resumed_after = LogIndex::new(last.index.get().max(last.time_ms * 1_000));
+        let term = Term::new(last.term.get().max(last.time_ms) + 1);
+        let context = ApplyContext { index: resumed_after.next(), term, sub_index: 0, ..last };
+        state.last_restore = Some(Restore::new(last.index, resumed_after));
+        let (_, outcome) = Outcome::of_restore(&mut *machine, &mut state, &context);
+        let call = Call::AfterRestore(context, state.last_restore);
+        self.recording.records.push(Record { machine: number, call, outcome });
     }
 
     /// The report about the earliest call with a finding.
@@ -74,19 +112,21 @@ impl<'a> Comparison<'a> {
         let Recording { records, machines, .. } = &self.recording;
         let at = records.iter().position(|record| record.outcome.has_failed())?;
         let Record { machine, call, outcome } = &records[at];
-        Some((at, format!("{call} failed\n  {}: {outcome}", machines[*machine])))
+        Some((at, format!("{call} failed\n  {}: {outcome}", machines[*machine].name)))
     }
 
     fn replay(&mut self, replay: Replay) -> Option<Finding> {
         let mut machines = std::mem::take(&mut self.aged);
-        machines.resize_with(self.recording.machines.len(), self.make);
+        if machines.is_empty() {
+            machines = self.make_all();
+        }
         let mut states = vec![MemoryState::default(); machines.len()];
         let (name, causes) = replay.name_and_causes();
         self.recording.records.iter().enumerate().find_map(|(at, record)| {
             let (machine, state) = (&mut machines[record.machine], &mut states[record.machine]);
             let is_due = at < REOPENED_CALLS || at.is_multiple_of(REOPENED_ONE_IN);
             if replay == Replay::Reopened && is_due && !matches!(record.call, Call::Open(..)) {
-                *machine = (self.make)();
+                *machine = self.make_one(record.machine);
                 if let (Err(_), outcome) = Outcome::of_open(|| machine.open(state)) {
                     return Some((
                         at,
@@ -94,11 +134,7 @@ impl<'a> Comparison<'a> {
                     ));
                 }
             }
-            let files = state.files.clone();
             let outcome = replay.repeat(record, &mut **machine, state);
-            if outcome.verdict != Verdict::Ok {
-                state.files = files;
-            }
             let is_ignored = self.ignores_queries && matches!(record.call, Call::Query(_));
             (outcome != record.outcome && !is_ignored)
                 .then(|| (at, self.report(record, name, &outcome, causes)))
@@ -108,16 +144,20 @@ impl<'a> Comparison<'a> {
     fn compare_replicas(&self) -> Option<Finding> {
         let mut firsts = BTreeMap::new();
         self.recording.records.iter().enumerate().find_map(|(at, record)| {
-            let Call::Apply(context, _) = &record.call else { return None };
-            let first = *firsts.entry((context.index, context.sub_index)).or_insert(record);
-            let name = &self.recording.machines[record.machine];
+            let position = match &record.call {
+                Call::Apply(at, _) => (at.group, at.index, Some(at.sub_index)),
+                Call::AfterRestore(at, _) => (at.group, at.index, None),
+                Call::Open(..) | Call::Query(_) => return None,
+            };
+            let first = *firsts.entry(position).or_insert(record);
+            let name = &self.recording.machines[record.machine].name;
             (first.outcome != record.outcome)
                 .then(|| (at, self.report(first, name, &record.outcome, STALE_DATA)))
         })
     }
 
     fn report(&self, record: &Record, other_name: &str, other: &Outcome, causes: &str) -> String {
-        let (call, name) = (&record.call, &self.recording.machines[record.machine]);
+        let (call, name) = (&record.call, &self.recording.machines[record.machine].name);
         let (one, other) = (record.outcome.to_string(), other.to_string());
         let equal = one.chars().zip(other.chars()).take_while(|(a, b)| a == b).count();
         let (one, other) = (excerpt(&one, equal), excerpt(&other, equal));
@@ -142,9 +182,24 @@ impl Replay {
         machine: &mut dyn StateMachine,
         state: &mut MemoryState,
     ) -> Outcome {
+        let files = state.files.clone();
+        let outcome = self.call(record, machine, state);
+        if outcome.verdict != Verdict::Ok {
+            state.files = files;
+        }
+        outcome
+    }
+
+    fn call(
+        self,
+        record: &Record,
+        machine: &mut dyn StateMachine,
+        state: &mut MemoryState,
+    ) -> Outcome {
         match &record.call {
-            Call::Open(rows, files) => {
+            Call::Open(rows, files, last_restore) => {
                 state.files = files.clone();
+                state.last_restore = *last_restore;
                 write_rows(state, rows);
                 Outcome::of_open(|| machine.open(state)).1
             }
@@ -160,6 +215,10 @@ impl Replay {
             }
             Call::Apply(context, command) => {
                 Outcome::of_apply(state, |state| machine.apply(state, context, command)).1
+            }
+            Call::AfterRestore(context, last_restore) => {
+                state.last_restore = *last_restore;
+                Outcome::of_restore(machine, state, context).1
             }
             Call::Query(query) => Outcome::of_query(|| machine.query(state, query)).1,
         }

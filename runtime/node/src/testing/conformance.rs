@@ -7,10 +7,13 @@ use bytes::Bytes;
 use super::comparison::Comparison;
 use super::failure::Failure;
 use super::memory_state::MemoryState;
-use super::recording::{Recorder, refuse_own_storage};
-use crate::{ApplyContext, ApplyError, GroupId, LogIndex, Response, StateMachine, Term};
+use super::recording::{Made, Recorder, refuse_own_storage};
+use crate::{ApplyContext, ApplyError, GroupId, GroupSpec, LogIndex, Response, StateMachine, Term};
 
-/// Applies `commands` to a machine, replays them on others, and returns the state that all agree on.
+const GROUP: GroupId = GroupId::new(1);
+
+/// Applies `commands` to a machine, replays them on others, and returns the state that all agree on. It also compares
+/// their [`StateMachine::after_restore`] on that state.
 ///
 /// It starts no node and never waits, so it suits property tests. Queries, atomic proposals and a clock that is read in
 /// whole seconds need a [`Simulation`](super::Simulation). Command `n`, from 0, has index `1 + n / 4` and sub-index `n % 4`.
@@ -22,12 +25,12 @@ pub fn check<M: StateMachine>(
     commands: impl IntoIterator<Item = impl Into<Bytes>>,
 ) -> Result<MemoryState, Failure> {
     refuse_own_storage(&mut make())?;
-    let make = || Box::new(make()) as Box<dyn StateMachine>;
+    let make = |_: &GroupSpec| Box::new(make()) as Box<dyn StateMachine>;
     let recorder = Arc::<Recorder>::default();
-    let applied = apply_all(
-        recorder.wrap("the first run".into(), make()),
-        commands.into_iter().map(Into::into),
-    );
+    let group = GroupSpec::new(GROUP, "check");
+    let machine = make(&group);
+    let machine = recorder.wrap(Made { name: "the first run".into(), group }, machine);
+    let applied = apply_all(machine, commands.into_iter().map(Into::into));
     match Comparison::new(&make, recorder.take()).first_finding() {
         Some(report) => Err(Failure::new(report)),
         None => applied.map_err(|error| Failure::new(error.to_string())),
@@ -60,7 +63,7 @@ fn apply_all(
 /// A few commands per entry, and a clock that often stands still.
 fn context(at: u64) -> ApplyContext {
     ApplyContext {
-        group: GroupId::new(1),
+        group: GROUP,
         index: LogIndex::new(1 + at / 4),
         term: Term::new(1 + at / 64),
         sub_index: u32::try_from(at % 4).expect("less than four"),

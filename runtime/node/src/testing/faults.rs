@@ -4,11 +4,13 @@
 //! each round, in an order from the seed: a crash, a partition, a snapshot
 //! ```
 //!
-//! Faults are paced by the workload's entries, so that a short workload cannot finish between them.
+//! Faults are paced by the workload's entries, so that a short workload cannot finish between them. Each aims at the group
+//! that has had the last entry.
 //!
 //! Promise: node 1 never crashes, and every fault heals after a bounded time.
 
 use std::cell::Cell;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -18,14 +20,16 @@ use polyraft_actors::runtime::mailbox::ActorKind;
 use polyraft_core::cluster::cluster_version::NEWEST;
 use tokio::time::{Instant, sleep};
 
+use super::call::catch_panic;
 use super::harness::memory_node::{
-    MemoryCluster, MemoryOptions, NodeRemains, Threads, keep_short_logs, settings, wait_until,
+    MemoryCluster, MemoryOptions, NodeRemains, Threads, keep_short_logs, settings, spec, wait_until,
 };
-use super::recording::Recorder;
+use super::recording::{Made, Recorder};
 use crate::test_hooks::{Step, StoreHooks, Stored};
-use crate::{GroupHandle, GroupId, GroupStatus, NodeId, StateMachine};
+use crate::{GroupHandle, GroupId, GroupSpec, GroupStatus, NoMachine, Node, NodeId, StateMachine};
 
-const GROUP: GroupId = GroupId::new(1);
+/// The group of a simulation that is no service.
+pub(super) const ONLY_GROUP: GroupId = GroupId::new(1);
 /// The workload's node.
 const CLIENT: u64 = 1;
 const NODES: [u64; 3] = [CLIENT, 2, 3];
@@ -40,7 +44,8 @@ const SHORT_LOG_BYTES: u64 = 128;
 /// A follower that misses this many entries needs a snapshot.
 const MISSED_ENTRIES: u64 = 6;
 
-pub(super) type MakeMachine = Arc<dyn Fn() -> Box<dyn StateMachine> + Send + Sync>;
+pub(super) type MakeMachine = Arc<dyn Fn(&GroupSpec) -> Box<dyn StateMachine> + Send + Sync>;
+type StartDuties = Box<dyn Fn(Node) -> Pin<Box<dyn Future<Output = ()>>>>;
 
 /// What happened while the workload ran, summed over all seeds.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -54,49 +59,84 @@ pub struct Summary {
     pub leader_changes: u64,
     /// Snapshots that were installed.
     pub snapshots: u64,
+    /// Restores of a backup that was finished while the workload ran. The other seeds of a service restore its last state.
+    pub restores_of_running_work: u64,
 }
 
 pub(super) struct Faults<'a> {
+    /// What runs on each node from its start to its crash.
+    pub duties: Option<StartDuties>,
     cluster: MemoryCluster,
+    make: MakeMachine,
+    /// The one that faults aim at.
+    group: GroupId,
     entropy: SeededEntropy,
     recorder: Arc<Recorder>,
     /// Whether the workload has ended.
     is_done: &'a Cell<bool>,
-    summary: &'a mut Summary,
+    pub summary: &'a mut Summary,
     installs: Arc<Installs>,
-    /// The last leader that was seen.
+    /// Its last leader that was seen.
     leader: Option<u64>,
     started: Instant,
 }
 
 impl<'a> Faults<'a> {
-    /// Returns once the group exists and the cluster has the newest version.
-    pub async fn start(
+    pub fn new(
         seed: u64,
         make: MakeMachine,
-        recorder: Arc<Recorder>,
+        recorder: &Arc<Recorder>,
         is_done: &'a Cell<bool>,
         summary: &'a mut Summary,
     ) -> Self {
         let installs = Arc::<Installs>::default();
-        let cluster =
-            MemoryCluster::start(0, options(seed, make, recorder.clone(), installs.clone()));
-        let (entropy, started) = (SeededEntropy::new(seed), Instant::now());
-        let mut this =
-            Self { cluster, entropy, recorder, is_done, summary, installs, leader: None, started };
-        this.cluster.list(NODES.len() as u64);
-        NODES.into_iter().for_each(|node| this.start_node(node, NodeRemains::default()));
-        this.cluster.create_group(GROUP).await;
+        Self {
+            duties: None,
+            cluster: MemoryCluster::start(0, options(seed, installs.clone())),
+            make,
+            group: ONLY_GROUP,
+            entropy: SeededEntropy::new(seed),
+            recorder: recorder.clone(),
+            is_done,
+            summary,
+            installs,
+            leader: None,
+            started: Instant::now(),
+        }
+    }
+
+    pub fn start_nodes(&mut self) {
+        self.cluster.list(NODES.len() as u64);
+        NODES.into_iter().for_each(|node| self.start_node(node, NodeRemains::default()));
+    }
+
+    /// Returns the workload's handle once the group exists and the cluster has the newest version.
+    pub async fn create_only_group(&self) -> GroupHandle {
+        self.cluster.create_group(ONLY_GROUP).await;
+        self.until_newest_version().await;
+        self.cluster.node(CLIENT).group(ONLY_GROUP).with_deadline(DEADLINE)
+    }
+
+    /// Waits until the cluster has a registry, and every node serves.
+    pub async fn until_ready(&self) -> Result<(), String> {
+        for node in &self.cluster.nodes {
+            node.started().await.ready(DEADLINE).await.map_err(|error| error.to_string())?;
+        }
+        self.until_newest_version().await;
+        Ok(())
+    }
+
+    async fn until_newest_version(&self) {
         let is_ready =
-            || this.cluster.nodes.iter().all(|node| node.api.cluster_version() == NEWEST);
+            || self.cluster.nodes.iter().all(|node| node.api.cluster_version() == NEWEST);
         wait_until("the cluster version", DEADLINE, is_ready).await;
         // Batchers read the version at the next heartbeat.
         sleep(Duration::from_millis(500)).await;
-        this
     }
 
-    pub fn handle(&self) -> GroupHandle {
-        self.cluster.node(CLIENT).group(GROUP).with_deadline(DEADLINE)
+    /// The workload's node.
+    pub fn client(&self) -> Node {
+        self.cluster.node(CLIENT).api.clone()
     }
 
     /// Injects faults until the workload ends, and heals the last one.
@@ -105,6 +145,7 @@ impl<'a> Faults<'a> {
         for number in 0.. {
             // The pauses grow, so that a long workload does not spend its time in elections.
             self.pass(2 + self.below(2 + number / 3 * 8)).await;
+            self.aim();
             match (first + number * stride) % 3 {
                 _ if self.is_done.get() => return,
                 0 => self.crash().await,
@@ -116,16 +157,20 @@ impl<'a> Faults<'a> {
 
     /// Waits until every replica has applied what is committed.
     pub async fn catch_up(&self) -> Result<(), String> {
-        let (commit, until) = (self.status(CLIENT).commit, Instant::now() + DEADLINE);
-        for node in NODES {
-            while self.status(node).applied < commit {
-                let GroupStatus { applied, health, .. } = self.status(node);
-                if health.is_out() || Instant::now() >= until {
-                    return Err(format!(
-                        "node {node} stays at index {applied} of {commit}: {health:?}"
-                    ));
+        let until = Instant::now() + DEADLINE;
+        for group in self.cluster.nodes.iter().flat_map(|node| node.api.groups()) {
+            let (id, commit) = (group.id(), group.status().commit);
+            for node in &self.cluster.nodes {
+                while let Some(status) = node.status(id).filter(|it| it.applied < commit) {
+                    let GroupStatus { applied, health, .. } = status;
+                    if health.is_out() || Instant::now() >= until {
+                        return Err(format!(
+                            "node {} stays at index {applied} of {commit} in group {id}: {health:?}",
+                            node.id
+                        ));
+                    }
+                    sleep(POLL).await;
                 }
-                sleep(POLL).await;
             }
         }
         Ok(())
@@ -133,6 +178,14 @@ impl<'a> Faults<'a> {
 
     pub async fn stop(self) {
         self.cluster.stop().await;
+    }
+
+    fn aim(&mut self) {
+        let busy = self.recorder.lock().busy_group;
+        if let Some(group) = busy.filter(|group| *group != self.group) {
+            self.group = group;
+            self.leader = self.cluster.agreed_leader(group);
+        }
     }
 
     /// Crashes the leader, a follower, or both.
@@ -156,7 +209,7 @@ impl<'a> Faults<'a> {
     }
 
     async fn partition(&mut self) {
-        let leader = self.cluster.agreed_leader(GROUP).filter(|_| self.below(2) == 0);
+        let leader = self.cluster.agreed_leader(self.group).filter(|_| self.below(2) == 0);
         let node = leader.unwrap_or(1 + self.below(3));
         self.summary.partitions += 1;
         self.cluster.isolate(node, true);
@@ -169,22 +222,24 @@ impl<'a> Faults<'a> {
         self.transfer_to(CLIENT).await;
         // Answers of the former leader arrive before frames get lost.
         self.pass(2).await;
-        if self.cluster.agreed_leader(GROUP) != Some(CLIENT) {
+        if self.cluster.agreed_leader(self.group) != Some(CLIENT) {
             return;
         }
         // The other follower has to carry the quorum meanwhile.
         let mut followers = self.others();
-        followers.sort_by_key(|node| self.status(*node).last);
+        followers.sort_by_key(|node| self.status(*node).map(|it| it.last));
         let [behind, other] = followers;
         // A link that is down would keep the appends, and deliver them later.
         self.cluster.network.cut(NodeId::new(CLIENT), NodeId::new(behind));
-        let until = self.entries() + MISSED_ENTRIES;
-        self.wait(|this| {
-            this.entries() >= until || this.status(CLIENT).leader != Some(NodeId::new(CLIENT))
-        })
-        .await;
-        let is_behind = |this: &Self| this.status(behind).last < this.status(CLIENT).compacted;
-        if self.entries() >= until {
+        let entries = |this: &Self| this.recorder.lock().entries_of(this.group);
+        let until = entries(self) + MISSED_ENTRIES;
+        let leader = |this: &Self| this.status(CLIENT).and_then(|it| it.leader);
+        self.wait(|this| entries(this) >= until || leader(this) != Some(NodeId::new(CLIENT))).await;
+        let is_behind = |this: &Self| {
+            let both = this.status(behind).zip(this.status(CLIENT));
+            both.is_some_and(|(follower, leader)| follower.last < leader.compacted)
+        };
+        if entries(self) >= until {
             self.cluster.isolate(other, true);
             self.wait(is_behind).await;
         }
@@ -197,9 +252,11 @@ impl<'a> Faults<'a> {
     async fn transfer_to(&mut self, node: u64) {
         let until = self.entries() + 5;
         self.wait(|this| {
-            let leader = this.cluster.agreed_leader(GROUP);
-            if let Some(leader) = leader.filter(|leader| *leader != node) {
-                this.cluster.node(leader).group(GROUP).transfer_leader(NodeId::new(node));
+            let leader = this.cluster.agreed_leader(this.group);
+            if let Some(leader) = leader.filter(|leader| *leader != node)
+                && let Some(group) = this.cluster.node(leader).api.group_by_id(this.group)
+            {
+                group.transfer_leader(NodeId::new(node));
             }
             leader == Some(node) || this.entries() >= until
         })
@@ -219,7 +276,7 @@ impl<'a> Faults<'a> {
         while !self.is_done.get() && Instant::now() < until && !is_so(self) {
             sleep(POLL).await;
             self.summary.snapshots += self.installs.0.swap(0, Relaxed);
-            if let Some(leader) = self.cluster.agreed_leader(GROUP) {
+            if let Some(leader) = self.cluster.agreed_leader(self.group) {
                 let before = self.leader.replace(leader);
                 self.summary.leader_changes += u64::from(before.is_some_and(|it| it != leader));
             }
@@ -234,15 +291,36 @@ impl<'a> Faults<'a> {
             keep_short_logs(&mut settings, SHORT_LOG_BYTES);
         }
         self.cluster.options.settings = settings;
+        let (make, recorder) = (self.make.clone(), self.recorder.clone());
+        self.cluster.options.service = Arc::new(move |group| {
+            let made = Made { name: replica_name(id, group), group: group.clone() };
+            match catch_panic(|| make(group)) {
+                Ok(machine) => Some(Box::new(recorder.wrap(made, machine))),
+                Err(panic) => {
+                    recorder.fail(format!("{}: the factory {panic}", made.name));
+                    Some(Box::new(NoMachine::new(panic)))
+                }
+            }
+        });
         self.cluster.restart(id, remains);
         let node = self.cluster.node(id);
         node.clock.step_wall(self.started.elapsed().as_millis() as i64);
         // A crash within this time loses the append.
         node.gate.set_takes(ActorKind::LogWriter, Duration::from_millis(5));
+        if let Some(start) = &self.duties {
+            let (started, duties) = (node.start_ended(), start(node.api.clone()));
+            let duties = Box::pin(async move {
+                started.await;
+                duties.await;
+            });
+            // Behind the gate, so that they crash with their node.
+            actix::spawn(node.gate.guard(ActorKind::Supervisor, duties));
+        }
     }
 
-    fn status(&self, node: u64) -> GroupStatus {
-        self.cluster.node(node).cell(GROUP).status()
+    /// `None` if the node has no replica of the group.
+    fn status(&self, node: u64) -> Option<GroupStatus> {
+        self.cluster.node(node).status(self.group)
     }
 
     fn entries(&self) -> u64 {
@@ -259,19 +337,20 @@ impl<'a> Faults<'a> {
     }
 }
 
-fn options(
-    seed: u64,
-    make: MakeMachine,
-    recorder: Arc<Recorder>,
-    installs: Arc<Installs>,
-) -> MemoryOptions {
+fn replica_name(node: u64, group: &GroupSpec) -> String {
+    match group.partition() {
+        Some(it) => format!("node {node}, partition {} of kind {:?}", it.index, it.kind),
+        None if group.name() == spec(ONLY_GROUP).name() => format!("node {node}"),
+        None => format!("node {node}, group {:?}", group.name()),
+    }
+}
+
+fn options(seed: u64, installs: Arc<Installs>) -> MemoryOptions {
     let mut options = MemoryOptions::new(Threads::One, seed);
     options.weather.delay = Duration::from_millis(10);
     options.weather.jitter = Duration::from_millis(10);
     // Otherwise a loop of local reads would stop virtual time.
     options.slice_takes = Duration::from_millis(1);
-    options.machine =
-        Arc::new(move |node, _| Box::new(recorder.wrap(format!("node {node}"), make())));
     options.stores = Arc::new(move |_| installs.clone());
     options
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use polyraft_core::apply::files::check_append;
 
 use crate::limits::{STATE_KEY_BYTES_MAX, STATE_KEY_RESERVED, STATE_VALUE_BYTES_MAX};
-use crate::{State, StateError};
+use crate::{Restore, State, StateError};
 
 /// An ordered state in memory, with the runtime's limits on keys, values and files. It rolls nothing back.
 ///
@@ -26,6 +26,7 @@ pub struct MemoryState {
     rows: BTreeMap<Bytes, Bytes>,
     pub(super) emitted: Vec<Bytes>,
     pub(super) files: Files,
+    pub(super) last_restore: Option<Restore>,
 }
 
 /// State files. A clone shares their bytes.
@@ -145,6 +146,10 @@ impl State for MemoryState {
 
     fn file_lengths(&self) -> Result<BTreeMap<u64, u64>, StateError> {
         Ok(self.files.data.iter().map(|(file, data)| (*file, data.len() as u64)).collect())
+    }
+
+    fn last_restore(&self) -> Option<Restore> {
+        self.last_restore
     }
 }
 

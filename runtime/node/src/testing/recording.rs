@@ -3,7 +3,7 @@
 //! Promise: the calls of one machine are enough to repeat them on an empty state in memory.
 //! Not here: judging them (`comparison`).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::Unbounded;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -13,19 +13,55 @@ use tokio::sync::Notify;
 use super::call::{Call, Outcome, Rows, read_rows};
 use super::failure::Failure;
 use super::memory_state::Files;
-use crate::{ApplyContext, ApplyError, LogIndex, Response, State, StateMachine};
+use crate::{
+    ApplyContext, ApplyError, GroupId, GroupSpec, LogIndex, Response, State, StateMachine,
+};
 
 /// A run ends when it has recorded this many calls.
 pub(super) const CALLS_MAX: usize = 1_000_000;
 
 #[derive(Default)]
 pub(super) struct Recording {
-    /// The name of each machine in reports.
-    pub machines: Vec<String>,
+    pub machines: Vec<Made>,
     pub records: Vec<Record>,
     /// Entries whose commands have reached a machine.
     pub entries: u64,
+    /// The group that has had the last of them.
+    pub busy_group: Option<GroupId>,
+    groups: BTreeMap<GroupId, Progress>,
+    /// Why the run must end, other than by a call that has failed.
+    pub failure: Option<String>,
+    /// The last error of a service's duties, which may explain a failure.
+    pub duty_error: Option<String>,
+}
+
+#[derive(Default)]
+struct Progress {
+    entries: u64,
     last_index: LogIndex,
+}
+
+impl Recording {
+    /// The part of [`Self::entries`] that is of one group.
+    pub fn entries_of(&self, group: GroupId) -> u64 {
+        self.groups.get(&group).map_or(0, |progress| progress.entries)
+    }
+
+    fn count_entry(&mut self, group: GroupId, index: LogIndex) {
+        let progress = self.groups.entry(group).or_default();
+        if index > progress.last_index {
+            *progress = Progress { entries: progress.entries + 1, last_index: index };
+            self.entries += 1;
+            self.busy_group = Some(group);
+        }
+    }
+}
+
+/// A machine that a factory has made.
+pub(super) struct Made {
+    /// In reports.
+    pub name: String,
+    pub group: GroupSpec,
 }
 
 pub(super) struct Record {
@@ -38,7 +74,7 @@ pub(super) struct Record {
 #[derive(Default)]
 pub(super) struct Recorder {
     recording: Mutex<Recording>,
-    /// Notified when a machine has failed, and at [`CALLS_MAX`].
+    /// Notified when a machine has failed, at [`CALLS_MAX`], and by [`Self::fail`].
     pub must_end: Notify,
 }
 
@@ -51,9 +87,25 @@ impl Recorder {
         std::mem::take(&mut self.lock())
     }
 
-    pub fn wrap(self: &Arc<Self>, name: String, inner: Box<dyn StateMachine>) -> RecordedMachine {
+    pub fn fail(&self, why: String) {
+        self.lock().failure.get_or_insert(why);
+        self.must_end.notify_one();
+    }
+
+    /// `report`, with the last error of the duties.
+    pub fn explain(&self, report: String) -> String {
+        match &self.lock().duty_error {
+            Some(error) => format!("{report}\nbefore that, {error}"),
+            None => report,
+        }
+    }
+
+    pub fn wrap(self: &Arc<Self>, made: Made, mut inner: Box<dyn StateMachine>) -> RecordedMachine {
+        if let Err(refusal) = refuse_own_storage(&mut *inner) {
+            self.fail(refusal.report);
+        }
         let machines = &mut self.lock().machines;
-        machines.push(name);
+        machines.push(made);
         let (recorder, machine) = (self.clone(), machines.len() - 1);
         RecordedMachine { inner, recorder, machine, index: None, written: BTreeSet::new() }
     }
@@ -83,11 +135,17 @@ impl RecordedMachine {
         if outcome.has_failed() || recording.records.len() >= CALLS_MAX {
             self.recorder.must_end.notify_one();
         }
-        if let Some(index) = self.index.filter(|index| *index > recording.last_index) {
-            recording.last_index = index;
-            recording.entries += 1;
+        if let Call::Apply(context, _) = &call {
+            recording.count_entry(context.group, context.index);
         }
         recording.records.push(Record { machine: self.machine, call, outcome });
+    }
+
+    fn note_writes(&mut self, index: LogIndex, outcome: &Outcome) {
+        if self.index.replace(index) != Some(index) {
+            self.written.clear();
+        }
+        self.written.extend(outcome.writes.keys().cloned());
     }
 }
 
@@ -101,7 +159,7 @@ impl StateMachine for RecordedMachine {
             })?;
         }
         let (result, outcome) = Outcome::of_open(|| self.inner.open(state));
-        self.record(Call::Open(rows, Files::of(state)?), outcome);
+        self.record(Call::Open(rows, Files::of(state)?, state.last_restore()), outcome);
         result
     }
 
@@ -113,10 +171,7 @@ impl StateMachine for RecordedMachine {
     ) -> Result<Response, ApplyError> {
         let (result, outcome) =
             Outcome::of_apply(state, |state| self.inner.apply(state, context, command));
-        if self.index.replace(context.index) != Some(context.index) {
-            self.written.clear();
-        }
-        self.written.extend(outcome.writes.keys().cloned());
+        self.note_writes(context.index, &outcome);
         self.record(Call::Apply(*context, Bytes::copy_from_slice(command)), outcome);
         result
     }
@@ -140,7 +195,10 @@ impl StateMachine for RecordedMachine {
         state: &mut dyn State,
         at: &ApplyContext,
     ) -> Result<(), ApplyError> {
-        self.inner.after_restore(state, at)
+        let (result, outcome) = Outcome::of_restore(&mut *self.inner, state, at);
+        self.note_writes(at.index, &outcome);
+        self.record(Call::AfterRestore(*at, state.last_restore()), outcome);
+        result
     }
 
     fn is_disposable_row(&self, key: &[u8]) -> bool {

@@ -15,9 +15,9 @@ use std::time::{Duration, Instant};
 use super::call::catch_panic;
 use super::comparison::Comparison;
 use super::failure::{Failure, SEED_VARIABLE};
-use super::faults::{Faults, MakeMachine, Summary};
+use super::faults::{Faults, MakeMachine, ONLY_GROUP, Summary};
 use super::harness::ledger::block_for;
-use super::harness::memory_node::simulate;
+use super::harness::memory_node::{simulate, spec};
 use super::recording::{CALLS_MAX, Recorder, refuse_own_storage};
 use crate::{GroupHandle, StateMachine, with_causes};
 
@@ -52,8 +52,15 @@ pub struct Simulation {
 impl Simulation {
     /// `make` is called for every start of a replica and for replays. Its machines must share no data.
     pub fn new<M: StateMachine>(make: impl Fn() -> M + Send + Sync + 'static) -> Self {
-        let make: MakeMachine = Arc::new(move || Box::new(make()));
+        Self::with_factory(Arc::new(move |_| Box::new(make())))
+    }
+
+    pub(super) fn with_factory(make: MakeMachine) -> Self {
         Self { make, seeds: 0..10, time_limit: Duration::from_secs(600), ignores_queries: false }
+    }
+
+    pub(super) fn factory(&self) -> MakeMachine {
+        self.make.clone()
     }
 
     /// The seeds to run; `0..10` by default. The environment variable `SIMULATION_SEED` selects one seed instead.
@@ -94,16 +101,26 @@ impl Simulation {
         &self,
         mut workload: impl AsyncFnMut(GroupHandle) -> Result<(), Box<dyn Error>>,
     ) -> Result<Summary, Failure> {
+        refuse_own_storage(&mut *(self.make)(&spec(ONLY_GROUP)))?;
+        self.each_seed(async |seed, recorder, summary| {
+            self.play(seed, recorder, summary, &mut workload).await
+        })
+    }
+
+    /// Runs `play` once per seed in virtual time, and judges what it has recorded.
+    pub(super) fn each_seed(
+        &self,
+        mut play: impl AsyncFnMut(u64, &Arc<Recorder>, &mut Summary) -> Result<(), String>,
+    ) -> Result<Summary, Failure> {
         if tokio::runtime::Handle::try_current().is_ok() {
             return Err(Failure::new(
                 "a simulation has its own runtime: use #[test], not #[tokio::test]",
             ));
         }
-        refuse_own_storage(&mut *(self.make)())?;
         let (mut summary, mut runs) = (Summary::default(), VecDeque::new());
         for seed in select_seeds(&self.seeds, std::env::var_os(SEED_VARIABLE))? {
             let recorder = Arc::<Recorder>::default();
-            let play = Box::pin(self.play(seed, &recorder, &mut summary, &mut workload));
+            let play = Box::pin(play(seed, &recorder, &mut summary));
             let error = catch_panic(|| simulate(play))
                 .map_or_else(|panic| Some(format!("the test {panic}")), Result::err);
             let mut comparison = Comparison::new(&*self.make, recorder.take());
@@ -124,9 +141,10 @@ impl Simulation {
         workload: &mut impl AsyncFnMut(GroupHandle) -> Result<(), Box<dyn Error>>,
     ) -> Result<(), String> {
         let is_done = Cell::new(false);
-        let mut faults =
-            Faults::start(seed, self.make.clone(), recorder.clone(), &is_done, summary).await;
-        let work = self.bounded(workload(faults.handle()), recorder);
+        let mut faults = Faults::new(seed, self.factory(), recorder, &is_done, summary);
+        faults.start_nodes();
+        let group = faults.create_only_group().await;
+        let work = self.bounded("the workload", workload(group), recorder);
         let work = async {
             let result = work.await;
             is_done.set(true);
@@ -140,22 +158,29 @@ impl Simulation {
         result
     }
 
-    async fn bounded(
+    /// Runs one step of a seed, which reports call `what`, until it ends or the run must.
+    pub(super) async fn bounded<T>(
         &self,
-        work: impl Future<Output = Result<(), Box<dyn Error>>>,
+        what: &str,
+        step: impl Future<Output = Result<T, Box<dyn Error>>>,
         recorder: &Recorder,
-    ) -> Result<(), String> {
+    ) -> Result<T, String> {
         let limit = self.time_limit;
         tokio::select! {
             biased;
-            () = recorder.must_end.notified() => Err(match recorder.lock().records.len() > CALLS_MAX {
-                true => format!("the workload caused more than {CALLS_MAX} calls of the machine"),
-                false => "the workload was cancelled".to_owned(),
-            }),
-            () = tokio::time::sleep(limit) => {
-                Err(format!("the workload did not end within {limit:?} of virtual time (`time_limit`)"))
+            () = recorder.must_end.notified() => {
+                // For the steps beside this one.
+                recorder.must_end.notify_one();
+                let recording = recorder.lock();
+                Err(recording.failure.clone().unwrap_or_else(|| match recording.records.len() > CALLS_MAX {
+                    true => format!("{what} caused more than {CALLS_MAX} calls of the machine"),
+                    false => format!("{what} was cancelled"),
+                }))
             }
-            result = work => result.map_err(|error| format!("the workload failed: {}", with_causes(&*error))),
+            () = tokio::time::sleep(limit) => {
+                Err(format!("{what} did not end within {limit:?} of virtual time (`time_limit`)"))
+            }
+            result = step => result.map_err(|error| format!("{what} failed: {}", with_causes(&*error))),
         }
     }
 }

@@ -99,6 +99,17 @@ pub enum MetadataError {
         /// Of the topic.
         voters: u8,
     },
+    /// The new configuration changes a setting that the topic's data depends on, or lacks it.
+    #[error(
+        "the setting {key}={value} cannot be changed or removed: keys would be looked up in other partitions"
+    )]
+    #[non_exhaustive]
+    FixedSetting {
+        /// Its name.
+        key: &'static str,
+        /// What the topic has.
+        value: String,
+    },
     /// The preferred leader has no vote.
     #[error("node {node} cannot lead group {group}: it is not one of its voters")]
     NotAVoter {

@@ -102,6 +102,24 @@ impl TopicDraft {
         Ok(Self { topic: Topic { partitions, request, ..topic.clone() }, added })
     }
 
+    /// As [`Self::alter`], unless `config` changes a setting that is fixed.
+    ///
+    /// # Errors
+    /// [`MetadataError::FixedSetting`].
+    pub fn checked_alter(
+        topic: &Topic,
+        config: TopicConfig,
+        request: u64,
+    ) -> Result<Self, MetadataError> {
+        let key = crate::cluster::topic::KEY_PARTITIONS_SETTING;
+        match topic.config.settings.get(key) {
+            Some(value) if config.settings.get(key) != Some(value) => {
+                Err(MetadataError::FixedSetting { key, value: value.clone() })
+            }
+            _ => Ok(Self::alter(topic, config, request)),
+        }
+    }
+
     /// `topic` with another configuration.
     pub fn alter(topic: &Topic, mut config: TopicConfig, request: u64) -> Self {
         if config.voters_max == topic.config.voters_max

@@ -1,0 +1,149 @@
+//! Duties: one piece of work for each partition that this node leads.
+//!
+//! ```text
+//! BecameLeader, or a scan after missed events ─→ one future for that term ─→ duty, repeated after errors
+//! ```
+//!
+//! A partition that another node leads costs nothing here.
+
+use std::collections::BTreeSet;
+use std::error::Error;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use polyraft_core::cluster::topic::{PartitionName, TopicId};
+use polyraft_core::error::with_causes;
+use polyraft_core::ids::{GroupId, Term};
+use polyraft_core::status::{GroupEvent, GroupStatus, Role};
+use tokio::sync::broadcast::error::RecvError;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+
+use super::TopicHandle;
+use crate::group_handle::GroupHandle;
+use crate::group_handle::leader_guard::LeaderGuard;
+
+/// Between two checks whether another topic has the name.
+const TOPIC_POLL: Duration = Duration::from_secs(1);
+/// After a duty's first error. It doubles with each further one.
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(100);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// One term in which this node leads a partition.
+struct Led {
+    index: u32,
+    group: GroupHandle,
+    status: GroupStatus,
+}
+
+impl TopicHandle {
+    /// Runs `duty` for each partition while this node leads it, until the node stops. Call it on every node.
+    ///
+    /// `duty` gets the partition's [guard](LeaderGuard) and index, and is dropped when the leadership ends. After an error, which is
+    /// logged, it is called again in 0.1 to 5 s. After `Ok` it is not called before the next term. Added and restored partitions
+    /// are included. A topic of this name that does not fit the handle gets no duties.
+    ///
+    /// All duties run within this future, so they may borrow, and must not block.
+    ///
+    /// # Cancellation
+    /// Dropping the future drops all duties.
+    ///
+    /// # Panics
+    /// If a duty does.
+    ///
+    /// # Examples
+    /// ```
+    /// # async fn run(jobs: polyraft::TopicHandle) {
+    /// jobs.lead(|leader, _index| async move {
+    ///     loop {
+    ///         leader.group().propose("expire old jobs").await?;
+    ///         tokio::time::sleep(std::time::Duration::from_secs(60)).await;
+    ///     }
+    /// })
+    /// .await;
+    /// # }
+    /// ```
+    pub async fn lead<F>(&self, duty: impl Fn(LeaderGuard, u32) -> F)
+    where
+        F: Future<Output = Result<(), Box<dyn Error + Send + Sync>>>,
+    {
+        let mut events = self.node.subscribe();
+        let mut poll = interval(TOPIC_POLL);
+        poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut running = FuturesUnordered::new();
+        let mut begun = BTreeSet::<(GroupId, Term)>::new();
+        let mut topic = None;
+        while !self.node.parts().is_stopping() {
+            let candidates = tokio::select! {
+                biased;
+                _ = poll.tick() => {
+                    let before = std::mem::replace(&mut topic, self.topic_id());
+                    if topic == before { continue } else { self.node.groups() }
+                }
+                event = events.recv() => match event {
+                    Ok((group, GroupEvent::BecameLeader { .. })) => Vec::from_iter(self.node.group_by_id(group)),
+                    Ok(_) => continue,
+                    Err(RecvError::Lagged(_)) => self.node.groups(),
+                    Err(RecvError::Closed) => return,
+                },
+                Some(ended) = running.next() => {
+                    begun.remove(&ended);
+                    continue;
+                }
+            };
+            for led in candidates.iter().filter_map(|group| self.led(topic?, group)) {
+                if begun.insert((led.group.id(), led.status.term)) {
+                    running.push(self.serve_term(led, &duty));
+                }
+            }
+        }
+    }
+
+    fn topic_id(&self) -> Option<TopicId> {
+        self.find(&self.node.metadata()).ok().map(|topic| topic.id())
+    }
+
+    /// `None` unless `group` is a partition of `topic` that this node leads.
+    fn led(&self, topic: TopicId, group: &GroupHandle) -> Option<Led> {
+        let status = Some(group.status()).filter(|status| status.role == Role::Leader)?;
+        let index = PartitionName::parse(&status.name).filter(|name| name.topic == topic)?.index;
+        let group = self.deadline.map_or_else(|| group.clone(), |it| group.with_deadline(it));
+        Some(Led { index, group, status })
+    }
+
+    /// Returns the group and the term once that has ended.
+    async fn serve_term<F>(
+        &self,
+        led: Led,
+        duty: &impl Fn(LeaderGuard, u32) -> F,
+    ) -> (GroupId, Term)
+    where
+        F: Future<Output = Result<(), Box<dyn Error + Send + Sync>>>,
+    {
+        let Led { index, group, status } = led;
+        if let Some(leader) = group.lead_in(&status).await {
+            leader.run(self.repeat(index, || duty(leader.clone(), index))).await;
+            leader.ended().await;
+        }
+        (group.id(), status.term)
+    }
+
+    /// Calls `duty` until it succeeds.
+    async fn repeat<F>(&self, index: u32, duty: impl Fn() -> F)
+    where
+        F: Future<Output = Result<(), Box<dyn Error + Send + Sync>>>,
+    {
+        let mut pause = RETRY_PAUSE_MIN;
+        loop {
+            let began = Instant::now();
+            let Err(error) = duty().await else { return };
+            if began.elapsed() > RETRY_PAUSE_MAX {
+                pause = RETRY_PAUSE_MIN;
+            }
+            let error = with_causes(&*error);
+            tracing::warn!(topic = %self.name, index, error, ?pause, "a leader's duty has failed, and is repeated");
+            sleep(pause).await;
+            pause = RETRY_PAUSE_MAX.min(2 * pause);
+        }
+    }
+}

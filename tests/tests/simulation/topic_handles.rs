@@ -1,0 +1,315 @@
+//! Goal: a sharded service finds its partitions and runs its duties while operators change its topic, and learns why a group or a
+//! command is refused.
+//!
+//! Method: scripted runs of three nodes in virtual time.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::future::pending;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use polyraft::backup::{self, BackupOptions, RestoreOptions};
+use polyraft::typed::{self, CallError, Format, Json, Machine, Typed};
+use polyraft::{
+    ApplyContext, ApplyError, GroupSpec, Health, KEY_PARTITIONS_SETTING, MetadataError, NoMachine,
+    Node, NodeId, Role, State, StateMachine, TopicConfig, TopicError, TopicHandle, TopicSpec,
+};
+use polyraft_tests::harness::memory_node::{
+    MemoryCluster, MemoryOptions, Threads, settings, simulate, wait_until,
+};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+
+const DEADLINE: Duration = Duration::from_secs(90);
+
+/// A command adds to one number, which never falls below zero.
+struct Stock;
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct TooFew {
+    left: u64,
+}
+
+impl Machine for Stock {
+    type Format = Json;
+    type Command = i64;
+    type Output = u64;
+    type Query = ();
+    type Answer = u64;
+
+    fn apply(
+        &mut self,
+        state: &mut dyn State,
+        _: &ApplyContext,
+        more: i64,
+    ) -> Result<u64, ApplyError> {
+        let left = self.query(state, ())?;
+        let after = left.checked_add_signed(more).ok_or_else(|| typed::reject(&TooFew { left }))?;
+        state.put(b"left", Json::encode(&after)?)?;
+        Ok(after)
+    }
+
+    fn query(&self, state: &dyn State, (): ()) -> Result<u64, ApplyError> {
+        state.get(b"left")?.map_or(Ok(0), |row| Json::decode(&row))
+    }
+}
+
+fn machine(group: &GroupSpec) -> Box<dyn StateMachine> {
+    match group.partition().map(|it| it.kind) {
+        Some("refused") => Box::new(NoMachine::new("only stock is kept here")),
+        Some("mistyped") => panic!("no such kind"),
+        _ => Box::new(Typed(Stock)),
+    }
+}
+
+async fn start() -> (MemoryCluster, [Node; 3]) {
+    let mut options = MemoryOptions::new(Threads::One, 1);
+    options.settings = settings(Duration::from_millis(100), 2, 10);
+    options.weather.delay = Duration::from_millis(5);
+    options.service = Arc::new(|group| Some(machine(group)));
+    let cluster = MemoryCluster::start(3, options);
+    for node in &cluster.nodes {
+        node.started().await.ready(DEADLINE).await.expect("nothing has failed");
+    }
+    let nodes = [1, 2, 3].map(|node| cluster.node(node).api.clone());
+    (cluster, nodes)
+}
+
+fn stock(partitions: u32) -> TopicSpec {
+    TopicSpec::new("stock", "stock").partitions(partitions)
+}
+
+async fn ensure_everywhere([one, two, three]: &[Node; 3], spec: TopicSpec) -> [TopicHandle; 3] {
+    let ensure = async |node: &Node| node.ensure_topic(spec.clone()).await.expect("it fits");
+    tokio::join!(ensure(one), ensure(two), ensure(three)).into()
+}
+
+async fn grow(node: &Node, added: std::ops::Range<u32>) {
+    let metadata = node.read_metadata().await.expect("a quorum");
+    let topic = metadata.topic("stock").expect("it was created");
+    node.add_partitions(topic.id(), topic.epoch(), added).await.expect("nobody else changes it");
+}
+
+async fn delete(node: &Node) {
+    let metadata = node.read_metadata().await.expect("a quorum");
+    let topic = metadata.topic("stock").expect("it was created");
+    node.delete_topic(topic.id(), topic.epoch()).await.expect("nobody else changes it");
+}
+
+#[test]
+fn keys_stay_in_their_partitions_when_the_topic_grows() {
+    for exists in [false, true] {
+        simulate(async {
+            let (cluster, nodes) = start().await;
+            if exists {
+                nodes[0].create_topic(stock(3)).await.unwrap();
+            }
+            let topics = ensure_everywhere(&nodes, stock(3)).await;
+            let keys = ["bolts", "nails", "nuts", "rivets", "screws"];
+            let groups =
+                |topic: &TopicHandle| keys.map(|key| topic.partition_for(key).unwrap().id());
+            let before = groups(&topics[0]);
+            grow(&nodes[0], 3..5).await;
+            for topic in topics.iter().chain(&ensure_everywhere(&nodes, stock(3)).await) {
+                assert_eq!(groups(topic), before);
+            }
+            assert_eq!(topics[0].partitions().unwrap().len(), 5);
+            assert!(matches!(
+                topics[0].partition(5),
+                Err(TopicError::NoPartition { index: 5, .. })
+            ));
+            let metadata = nodes[0].metadata();
+            assert_eq!(
+                metadata.topic("stock").unwrap().config().settings[KEY_PARTITIONS_SETTING],
+                "3"
+            );
+            cluster.stop().await;
+        });
+    }
+}
+
+#[test]
+fn a_topic_that_does_not_fit_is_refused() {
+    simulate(async {
+        let (cluster, [node, ..]) = start().await;
+        let refusal = async |spec| node.ensure_topic(spec).await.unwrap_err().to_string();
+        let topic = node.ensure_topic(stock(3)).await.unwrap();
+        assert!(refusal(stock(2)).await.contains("over 3 partitions, not 2"));
+        assert!(refusal(stock(4)).await.contains("over 3 partitions, not 4"));
+        assert!(refusal(stock(0)).await.contains("0 partitions"));
+        let other = TopicSpec::new("stock", "bank").partitions(3);
+        assert!(refusal(other).await.contains("of kind \"stock\", not \"bank\""));
+
+        let stored = node.metadata().topic("stock").unwrap().clone();
+        let altered = node.alter_topic(stored.id(), stored.epoch(), TopicConfig::default()).await;
+        assert!(matches!(altered, Err(MetadataError::FixedSetting { .. })), "{altered:?}");
+
+        delete(&node).await;
+        assert!(matches!(topic.partition_for("nails"), Err(TopicError::Missing { .. })));
+        node.create_topic(stock(4)).await.unwrap();
+        assert!(matches!(
+            topic.partition_for("nails"),
+            Err(TopicError::UnknownKeyPartitions { .. })
+        ));
+        assert!(refusal(stock(3)).await.contains("has 4 partitions, not 3"));
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_known_topic_needs_no_quorum() {
+    simulate(async {
+        let (mut cluster, nodes) = start().await;
+        ensure_everywhere(&nodes, stock(1)).await;
+        sleep(Duration::from_secs(5)).await;
+        cluster.stop_node(1).await;
+        cluster.stop_node(3).await;
+        nodes[1].ensure_topic(stock(1)).await.unwrap();
+        let remains = cluster.stop_node(2).await;
+        cluster.restart(2, remains);
+        cluster.node(2).started().await.ensure_topic(stock(1)).await.unwrap();
+        cluster.stop().await;
+    });
+}
+
+/// The node and the partition of each duty that runs.
+type Running = Rc<RefCell<Vec<(NodeId, u32)>>>;
+
+struct Duty(Running, (NodeId, u32));
+
+impl Drop for Duty {
+    fn drop(&mut self) {
+        self.0.borrow_mut().retain(|it| *it != self.1);
+    }
+}
+
+fn spawn_duties(node: NodeId, topic: TopicHandle, running: Running) {
+    actix::spawn(async move {
+        let running = &running;
+        let duty = |_, index| async move {
+            running.borrow_mut().push((node, index));
+            let _duty = Duty(running.clone(), (node, index));
+            pending().await
+        };
+        topic.lead(duty).await;
+    });
+}
+
+/// Waits until each of these partitions has one duty, on its leader.
+async fn until_led(nodes: &[Node; 3], running: &Running, partitions: usize) {
+    wait_until("one duty on each leader", DEADLINE, || {
+        let mut leaders = BTreeSet::new();
+        for (node, group) in
+            nodes.iter().flat_map(|it| it.groups().into_iter().map(move |group| (it, group)))
+        {
+            if group.status().role == Role::Leader {
+                leaders.extend(
+                    node.metadata().partition_of(group.id()).map(|(_, index)| (node.id(), index)),
+                );
+            }
+        }
+        let running = running.borrow();
+        running.len() == partitions && leaders == BTreeSet::from_iter(running.iter().copied())
+    })
+    .await;
+}
+
+#[test]
+fn duties_follow_leaders_growth_and_restores() {
+    simulate(async {
+        backup::transfer::block_in_place();
+        let (cluster, nodes) = start().await;
+        let (running, dir) = (Running::default(), tempfile::tempdir().unwrap());
+        let topics = ensure_everywhere(&nodes, stock(3)).await;
+        // Its leader is elected before the duties begin.
+        let first = topics[0].partition(0).unwrap();
+        first.typed::<Stock>().propose(&7).await.unwrap();
+        for (node, topic) in nodes.iter().zip(&topics) {
+            spawn_duties(node.id(), topic.clone(), running.clone());
+        }
+        until_led(&nodes, &running, 3).await;
+
+        let next = NodeId::new(first.status().leader.unwrap().get() % 3 + 1);
+        nodes[0].move_leader(first.id(), next).await.unwrap();
+        until_led(&nodes, &running, 3).await;
+        assert!(running.borrow().contains(&(next, 0)));
+        grow(&nodes[0], 3..4).await;
+        until_led(&nodes, &running, 4).await;
+
+        nodes[0].backup(&dir, BackupOptions::default()).await.unwrap();
+        delete(&nodes[0]).await;
+        until_led(&nodes, &running, 0).await;
+        ensure_everywhere(&nodes, stock(3)).await;
+        until_led(&nodes, &running, 3).await;
+        nodes[0].restore(&dir, RestoreOptions::default()).await.unwrap();
+        until_led(&nodes, &running, 4).await;
+        assert_eq!(topics[0].partition(0).unwrap().typed::<Stock>().read(&()).await.unwrap(), 7);
+        cluster.stop().await;
+        wait_until("the end of all duties", DEADLINE, || Rc::strong_count(&running) == 1).await;
+    });
+}
+
+#[test]
+fn a_duty_is_repeated_with_growing_pauses_until_it_succeeds() {
+    simulate(async {
+        let (cluster, [node, ..]) = start().await;
+        let topic = node.ensure_topic(stock(1).voters(1).pin(0, [node.id()])).await.unwrap();
+        let (calls, last) = (RefCell::new(Vec::new()), Cell::new(None));
+        let duties = topic.lead(|_, _| async {
+            let pause = last.replace(Some(Instant::now())).map(|last: Instant| last.elapsed());
+            calls.borrow_mut().extend(pause.map(|it| it.as_millis() / 100));
+            if calls.borrow().len() < 8 { Err("not yet".into()) } else { Ok(()) }
+        });
+        tokio::select! {
+            biased;
+            () = duties => panic!("the node has not stopped"),
+            () = sleep(Duration::from_secs(60)) => {}
+        }
+        assert_eq!(*calls.borrow(), [1, 2, 4, 8, 16, 32, 50, 50]);
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn typed_calls_have_indexes_batches_and_typed_rejections() {
+    simulate(async {
+        let (cluster, [node, ..]) = start().await;
+        let topic = node.ensure_topic(stock(1)).await.unwrap();
+        let nails = topic.partition_for("nails").unwrap().typed::<Stock>();
+        let added = nails.propose_indexed(&5).await.unwrap();
+        assert_eq!((added.output, added.index), (5, nails.group().status().applied));
+        assert_eq!(nails.propose(&-6).await.unwrap_err().rejection(), Some(TooFew { left: 5 }));
+
+        let batch = nails.propose_batch(&[1, -9, 1]).await.unwrap();
+        assert!(batch.index > added.index);
+        let results = batch.output.into_iter().map(|it| it.map_err(|error| error.rejection()));
+        assert_eq!(Vec::from_iter(results), [Ok(6), Err(Some(TooFew { left: 6 })), Ok(7)]);
+
+        let refused = nails.propose_atomic(&[1, -9, 1]).await.unwrap_err();
+        assert_eq!(refused.rejection(), Some(TooFew { left: 8 }));
+        assert_eq!(nails.read_stale(&()).await.unwrap(), 7);
+        assert_eq!(nails.propose_atomic(&[1, -8]).await.unwrap().output, [8, 0]);
+        assert_eq!(CallError::Rejected { reason: "a text".into() }.rejection::<TooFew>(), None);
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_group_without_a_machine_is_faulted_with_the_reason_and_can_be_deleted() {
+    simulate(async {
+        let (cluster, [node, ..]) = start().await;
+        for (kind, reason) in [("refused", "only stock is kept here"), ("mistyped", "no such kind")]
+        {
+            let topic = node.ensure_topic(TopicSpec::new("stock", kind)).await.unwrap();
+            let group = topic.partition(0).unwrap();
+            let is_faulted =
+                || matches!(group.status().health, Health::Faulted(why) if why.contains(reason));
+            wait_until(reason, DEADLINE, is_faulted).await;
+            delete(&node).await;
+            wait_until("the deletion", DEADLINE, || node.groups().is_empty()).await;
+        }
+        cluster.stop().await;
+    });
+}
