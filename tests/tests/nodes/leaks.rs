@@ -2,6 +2,8 @@
 //! Method: a cluster is started, used and stopped again and again, in a process of its own, and the
 //! process's threads and files are counted between the rounds.
 
+use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use polyraft_tests::harness::cluster::{Cluster, Shape, insist, wait_until};
@@ -12,6 +14,21 @@ const WARM_UP: usize = 1;
 
 fn count(what: &str) -> usize {
     std::fs::read_dir(format!("/proc/self/{what}")).expect("a Linux process").count()
+}
+
+/// Without the sockets by which the harness holds its blocks of ports: it takes another block when one is used up.
+fn open_files() -> usize {
+    let sockets = std::fs::read_to_string("/proc/self/net/udp").expect("a Linux process");
+    let holder = |line: &str| {
+        let columns = Vec::from_iter(line.split_whitespace());
+        let port = u16::from_str_radix(columns[1].split_once(':')?.1, 16).ok()?;
+        port.is_multiple_of(100).then(|| PathBuf::from(format!("socket:[{}]", columns[9])))
+    };
+    let holders = BTreeSet::from_iter(sockets.lines().skip(1).filter_map(holder));
+    let files = std::fs::read_dir("/proc/self/fd").expect("a Linux process").flatten();
+    files
+        .filter(|file| !std::fs::read_link(file.path()).is_ok_and(|it| holders.contains(&it)))
+        .count()
 }
 
 async fn round(ends_in_order: bool) {
@@ -49,11 +66,11 @@ async fn rounds() {
     }
     let settle = Duration::from_secs(20);
     wait_until(settle, "the first round's threads are gone", || count("task") <= 8).await;
-    let (tasks, files) = (count("task"), count("fd"));
+    let (tasks, files) = (count("task"), open_files());
     for n in 0..5 {
         round(n != 3).await;
         // What was dropped and not stopped ends by itself, a moment later.
-        let back = || count("task") <= tasks && count("fd") <= files;
+        let back = || count("task") <= tasks && open_files() <= files;
         let what = format!("round {n}: {tasks} threads and {files} files, as before");
         wait_until(settle, &what, back).await;
     }
