@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs scenarios one after the other and sums up. With no names, every one of them.
 #
-#   deploy/chaos/run-all.sh [--binary FILE] [--out DIR] [--seed N] [NAME...]
+#   deploy/chaos/run-all.sh [--binary FILE] [--out DIR] [--seed N] [--program FILE] [NAME...] [-- WORKLOAD...]
 #
 # Exit code: 0 if every verdict is ok, 1 if a promise was broken, 2 if a run showed nothing.
 set -euo pipefail
@@ -11,12 +11,15 @@ binary="$(command -v polyraft || true)"
 out=""
 seed=1
 names=()
+service=()
 
 while (($# > 0)); do
     case "$1" in
         --binary) binary="$2" && shift 2 ;;
         --out) out="$2" && shift 2 ;;
         --seed) seed="$2" && shift 2 ;;
+        --program) service+=("$1" "$2") && shift 2 ;;
+        --) service+=("$@") && break ;;
         -*)
             sed -n '2,6p' "${BASH_SOURCE[0]}" >&2
             exit 2
@@ -44,7 +47,7 @@ for name in "${names[@]}"; do
     printf '=== %s\n' "$name"
     began="$SECONDS"
     code=0
-    "${command[@]}" || code="$?"
+    "${command[@]}" ${service[@]+"${service[@]}"} || code="$?"
     case "$code" in
         0) verdict=ok ;;
         1) verdict=VIOLATED ;;

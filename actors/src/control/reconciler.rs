@@ -18,7 +18,7 @@ use std::time::Duration;
 use actix::prelude::*;
 use polyraft_core::cluster::bootstrap::DesiredGroup;
 use polyraft_core::cluster::cluster_map::ClusterMap;
-use polyraft_core::cluster::cluster_version::WITH_TOPICS;
+use polyraft_core::cluster::cluster_version::{WITH_MACHINES, WITH_TOPICS};
 use polyraft_core::cluster::health::ClusterHealth;
 use polyraft_core::cluster::peer_data::Replacement;
 use polyraft_core::cluster::reconciler::{self, LocalNode, LocalReplica, Step};
@@ -329,12 +329,15 @@ async fn read(parts: &NodeParts) -> Option<Arc<Registry>> {
     followed.ok()
 }
 
-/// This node's labels, unless the registry has them.
+/// This node's labels and machines, unless the registry has them.
 fn profile_of_file(parts: &NodeParts, registry: &Registry) -> Option<Step> {
-    let profile = &parts.settings.profile;
+    let mut profile = parts.settings.profile.clone();
+    if registry.version() < WITH_MACHINES {
+        profile.machines.clear();
+    }
     let is_news =
-        registry.version() >= WITH_TOPICS && registry.profile(parts.node) != Some(profile);
-    is_news.then(|| Step::Tell(LayoutCommand::SetProfile(parts.node, profile.clone()).into()))
+        registry.version() >= WITH_TOPICS && registry.profile(parts.node) != Some(&profile);
+    is_news.then(|| Step::Tell(LayoutCommand::SetProfile(parts.node, profile).into()))
 }
 
 /// The lost directories whose groups all have a quorum without them. To give up another one would be final, and its disk

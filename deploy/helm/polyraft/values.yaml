@@ -6,6 +6,9 @@ image:
   tag: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
+# For a service that embeds polyraft: its binary in the image, such as /usr/local/bin/service. The nodes then get no cluster.groups
+# and none of `server`. Put the table [server.service] into extraConfig.
+program: ""
 
 # Nodes, with the ids from firstNode on. Before you change these on a running cluster: deploy/KUBERNETES.md, "Changing the
 # cluster in Kubernetes".

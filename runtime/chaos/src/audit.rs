@@ -46,18 +46,7 @@ pub struct Audit {
 impl Audit {
     /// Waits until every node is ready; returns those that do not get so, with the reason.
     pub async fn wait_until_ready(&self) -> Vec<Violation> {
-        let (deadline, mut late) = (Instant::now() + RECOVERY_TIMEOUT, Vec::new());
-        for node in &self.nodes {
-            let admin = node.admin.to_string();
-            while let Err(error) = admin_client::get(&admin, "/readyz").await {
-                if Instant::now() > deadline {
-                    late.push(not_recovered(format!("node {}", node.node), error.to_string()));
-                    break;
-                }
-                tokio::time::sleep(PAUSE).await;
-            }
-        }
-        late
+        wait_until_ready(&self.nodes).await
     }
 
     /// Each keyspace's revision now, read through a majority.
@@ -165,6 +154,22 @@ impl Audit {
             }
         }
     }
+}
+
+/// See [`Audit::wait_until_ready`].
+pub(crate) async fn wait_until_ready(nodes: &[NodeAddresses]) -> Vec<Violation> {
+    let (deadline, mut late) = (Instant::now() + RECOVERY_TIMEOUT, Vec::new());
+    for node in nodes {
+        let admin = node.admin.to_string();
+        while let Err(error) = admin_client::get(&admin, "/readyz").await {
+            if Instant::now() > deadline {
+                late.push(not_recovered(format!("node {}", node.node), error.to_string()));
+                break;
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+    late
 }
 
 /// Reads what each of `pairs` replaced. The replica that is asked has shown that it has got so far.

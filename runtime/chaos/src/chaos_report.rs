@@ -65,7 +65,7 @@ pub struct Environment {
 /// Counts of the whole run.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub struct Totals {
-    /// Acknowledged puts.
+    /// Acknowledged puts; under a service's own workload, committed entries.
     pub acknowledged: u64,
     /// Answered reads.
     pub reads: u64,
@@ -156,10 +156,15 @@ pub struct Findings {
 impl ChaosReport {
     /// Draws the conclusions.
     pub fn new(findings: Findings) -> Self {
+        let doubts = unjudged(&findings.scenario, &findings.totals).collect();
+        Self::with_doubts(findings, doubts)
+    }
+
+    /// The same, with the caller's list of what could not be judged.
+    pub(crate) fn with_doubts(findings: Findings, mut unproven: Vec<String>) -> Self {
         let Findings { scenario, environment, keyspaces, totals, violations, records, writes } =
             findings;
-        let doubts = records.iter().filter_map(FaultRecord::doubt);
-        let unproven: Vec<_> = unjudged(&scenario, &totals).chain(doubts).collect();
+        unproven.extend(records.iter().filter_map(FaultRecord::doubt));
         let faults: Vec<_> = records
             .into_iter()
             .map(|record| {
@@ -187,19 +192,32 @@ impl ChaosReport {
         }
     }
 
+    /// Whether all that is known of the load is what its groups have committed: so it is under a service's own workload.
+    pub(crate) fn counts_entries(&self) -> bool {
+        let Totals { acknowledged, reads, failed, unknown, audited, .. } = self.totals;
+        let has_latency = self.timeline.iter().any(|point| point.pace.p99_ms > 0.0);
+        acknowledged > 0 && reads + failed + unknown + audited == 0 && !has_latency
+    }
+
+    /// The totals in words.
+    pub(crate) fn counts(&self) -> String {
+        let Totals { acknowledged, reads, failed, unknown, audited, .. } = self.totals;
+        match self.counts_entries() {
+            true => format!("{acknowledged} entries committed in {} groups", self.keyspaces.len()),
+            false => format!(
+                "{acknowledged} acknowledged, {reads} reads, {failed} failed, {unknown} unknown; {audited} writes audited"
+            ),
+        }
+    }
+
     /// A few lines for a terminal.
     pub fn table(&self) -> String {
         let mut text = String::new();
-        let totals = &self.totals;
         let _ = writeln!(
             text,
-            "{}: {} acknowledged, {} reads, {} failed, {} unknown; {} writes audited, {} faults",
+            "{}: {}, {} faults",
             self.scenario.name,
-            totals.acknowledged,
-            totals.reads,
-            totals.failed,
-            totals.unknown,
-            totals.audited,
+            self.counts(),
             self.faults.len()
         );
         let _ = writeln!(

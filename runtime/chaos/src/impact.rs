@@ -13,17 +13,22 @@
 use std::time::Duration;
 
 use serde::Serialize;
+use tokio::time::Instant;
 
+use super::commits::Rise;
 use super::fault_record::{FaultRecord, maybe_seconds, seconds};
 use super::history::Operation;
 
 /// Of what is compared before and after.
 const WINDOW: Duration = Duration::from_secs(5);
 
-/// An acknowledged write.
+/// An acknowledged write, or the entries that a group has committed between two polls.
 #[derive(Debug, Clone, Copy)]
 struct Write {
     keyspace: usize,
+    count: u64,
+    /// Unknown for entries.
+    latency: Option<Duration>,
     began: Duration,
     ended: Duration,
 }
@@ -43,7 +48,7 @@ pub struct Writes {
 pub struct Pace {
     /// Acknowledged writes per second.
     pub per_second: f64,
-    /// Median latency in milliseconds; 0 without a write.
+    /// Median latency in milliseconds; 0 without a write, and under a service's own workload.
     pub p50_ms: f64,
     /// 99th percentile in milliseconds.
     pub p99_ms: f64,
@@ -105,9 +110,37 @@ impl Writes {
     /// Those of `history`, in a cluster of this many keyspaces.
     pub fn new(history: &[Operation], keyspaces: usize) -> Self {
         let acknowledged = history.iter().filter(|operation| operation.acknowledged().is_some());
-        let write =
-            |op: &Operation| Write { keyspace: op.keyspace, began: op.began, ended: op.ended };
-        let mut by_end: Vec<_> = acknowledged.map(write).collect();
+        let write = |&Operation { keyspace, began, ended, .. }| Write {
+            keyspace,
+            count: 1,
+            latency: Some(ended - began),
+            began,
+            ended,
+        };
+        Self::sorted(acknowledged.map(write).collect(), keyspaces)
+    }
+
+    /// The entries that `groups` have committed from `start` on.
+    pub(crate) fn of_commits(rises: &[Rise], groups: &[u64], start: Instant) -> Self {
+        let writes = rises.iter().filter_map(|rise| {
+            let keyspace = groups.iter().position(|group| *group == rise.group)?;
+            let began = rise.after.checked_duration_since(start)?;
+            Some(Write {
+                keyspace,
+                count: rise.entries,
+                latency: None,
+                began,
+                ended: rise.before - start,
+            })
+        });
+        Self::sorted(writes.collect(), groups.len())
+    }
+
+    pub(crate) fn count(&self) -> u64 {
+        self.by_end.iter().map(|write| write.count).sum()
+    }
+
+    fn sorted(mut by_end: Vec<Write>, keyspaces: usize) -> Self {
         by_end.sort_by_key(|write| write.ended);
         let mut by_begin = vec![Vec::new(); keyspaces];
         for write in &by_end {
@@ -163,10 +196,11 @@ impl Writes {
     fn pace(&self, is_in: &dyn Fn(usize) -> bool, from: Duration, to: Duration) -> Pace {
         let at = |time: Duration| self.by_end.partition_point(|write| write.ended < time);
         let writes = self.by_end[at(from)..at(to)].iter().filter(|write| is_in(write.keyspace));
-        let mut latencies: Vec<_> = writes.map(|write| write.ended - write.began).collect();
+        let count: u64 = writes.clone().map(|write| write.count).sum();
+        let mut latencies: Vec<_> = writes.filter_map(|write| write.latency).collect();
         latencies.sort_unstable();
         let ms = |quantile| percentile(&latencies, quantile).as_secs_f64() * 1e3;
-        let per_second = latencies.len() as f64 / to.saturating_sub(from).as_secs_f64().max(1e-9);
+        let per_second = count as f64 / to.saturating_sub(from).as_secs_f64().max(1e-9);
         Pace { per_second, p50_ms: ms(0.5), p99_ms: ms(0.99) }
     }
 }

@@ -10,12 +10,15 @@
 //!                                  └→ ChaosReport: ok, violated or invalid; JSON, HTML
 //! ```
 //!
+//! That is the run for etcd's API. [`service`] puts any other service under the same faults.
+//!
 //! Promise: a verdict of `ok` means that every fault is proven to have been there, and that no promise
 //! of the product was seen broken. It speaks to nodes as clients and operators do, and knows nothing of
 //! what is inside them.
 
 pub mod audit;
 pub mod chaos_report;
+mod commits;
 pub mod endpoint;
 pub mod fault_record;
 pub mod history;
@@ -28,6 +31,7 @@ pub mod page;
 pub mod processes;
 pub mod run;
 pub mod scenario;
+pub mod service;
 pub mod sightings;
 pub mod timed_fault;
 pub mod victims;

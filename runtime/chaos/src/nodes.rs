@@ -16,6 +16,7 @@ use polyraft_api::report::NodeReport;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
+use super::commits::{Commits, Rise};
 use super::sightings::Sightings;
 
 /// Between two questions to one node.
@@ -32,7 +33,7 @@ const REBUILD_TIME: Duration = Duration::from_secs(3);
 pub struct NodeAddresses {
     /// Its id.
     pub node: u64,
-    /// The etcd API.
+    /// The port for clients: etcd's API, or a service's own.
     pub client: SocketAddr,
     /// The admin interface.
     pub admin: SocketAddr,
@@ -46,6 +47,7 @@ pub struct View(Arc<Mutex<Seen>>);
 struct Seen {
     newest: BTreeMap<u64, (Instant, NodeReport)>,
     sightings: Sightings,
+    commits: Commits,
     rebuilding: BTreeMap<u64, Instant>,
     incarnations: BTreeMap<u64, Arc<AtomicU64>>,
 }
@@ -83,6 +85,14 @@ impl View {
         self.lock().sightings.clone()
     }
 
+    pub(crate) fn commits(&self) -> Vec<Rise> {
+        self.lock().commits.rises.clone()
+    }
+
+    pub(crate) fn groups_that_committed(&self, entries: u64) -> Vec<(u64, String)> {
+        self.lock().commits.groups_with(entries)
+    }
+
     /// Takes in an answer to a question that was asked in `incarnation`, at `asked`.
     fn add(&self, incarnation: u64, asked: Instant, report: NodeReport) {
         let mut seen = self.lock();
@@ -95,6 +105,7 @@ impl View {
         };
         if is_rebuilding || incarnations.load(Ordering::Relaxed) == incarnation {
             seen.sightings.add(now, &report);
+            seen.commits.add(asked, &report);
             seen.newest.insert(report.node, (Instant::now(), report));
         }
     }
@@ -179,6 +190,17 @@ mod tests {
             [report(1, "leader", 4, 9), report(2, "leader", 5, 9), report(3, "follower", 5, 9)];
         assert_eq!(leader_of(1, &reports), Some(2));
         assert_eq!(leader_of(2, &reports), None);
+    }
+
+    #[test]
+    fn an_entry_counts_once_when_it_is_first_seen_committed() {
+        let (view, now) = (View::default(), Instant::now());
+        for (node, commit) in [(1, 10), (2, 8), (1, 14), (2, 14), (2, 15)] {
+            view.add(0, now, report(node, "follower", 1, commit));
+        }
+        assert_eq!(Vec::from_iter(view.commits().iter().map(|rise| rise.entries)), [4, 1]);
+        assert_eq!(view.groups_that_committed(5), [(1, "default".to_owned())]);
+        assert_eq!(view.groups_that_committed(6), []);
     }
 
     #[test]

@@ -30,19 +30,23 @@ pub fn page(report: &ChaosReport) -> String {
         Verdict::Violated => "violated",
         Verdict::Invalid => "invalid",
     };
-    let totals = &report.totals;
+    let rate = |title| chart(report, title, "#0969da", |point| point.pace.per_second);
+    let charts = match report.counts_entries() {
+        true => rate("committed entries per second"),
+        false => {
+            let p99 =
+                chart(report, "p99 of acknowledged writes, ms", "#8250df", |it| it.pace.p99_ms);
+            format!("{}\n{p99}", rate("acknowledged writes per second"))
+        }
+    };
     format!(
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><title>{name}: {verdict}</title>\
          <style>{STYLE}</style></head><body>\n\
          <h1>{name}: <span class=\"{verdict}\">{verdict}</span></h1>\n<p>{about}</p>\n\
-         <p>{} acknowledged writes, {} reads, {} failed, {} of unknown outcome; {} writes audited. \
+         <p>{}. \
          <small>polyraft {}, {} cores, {}, seed {}, {} nodes, election timeout {}</small></p>\n{}\n\
-         <h2>Timeline</h2>\n{}\n{}\n<h2>Recovery</h2>\n{}\n<h2>Faults</h2>\n{}\n</body></html>\n",
-        totals.acknowledged,
-        totals.reads,
-        totals.failed,
-        totals.unknown,
-        totals.audited,
+         <h2>Timeline</h2>\n{charts}\n<h2>Recovery</h2>\n{}\n<h2>Faults</h2>\n{}\n</body></html>\n",
+        report.counts(),
         report.environment.version,
         report.environment.cores,
         escaped(&report.environment.system),
@@ -50,8 +54,6 @@ pub fn page(report: &ChaosReport) -> String {
         report.scenario.cluster.nodes,
         humantime::format_duration(report.scenario.cluster.election_timeout),
         findings(report),
-        chart(report, "acknowledged writes per second", "#0969da", |point| point.pace.per_second),
-        chart(report, "p99 of acknowledged writes, ms", "#8250df", |point| point.pace.p99_ms),
         recoveries(report),
         faults(report),
     )

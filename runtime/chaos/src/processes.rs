@@ -1,4 +1,4 @@
-//! A cluster of `polyraft node` processes on this machine, to be killed, paused and started again.
+//! A cluster of `node` processes on this machine, to be killed, paused and started again.
 //!
 //! Promise: everything listens on loopback alone; no process outlives this value.
 //! Not here: when to do what ([`super::injector`]).
@@ -15,6 +15,8 @@ use super::nodes::NodeAddresses;
 use super::scenario::ClusterShape;
 
 const CLUSTER: &str = "chaos";
+/// Of the output of a node that does not start, in the error.
+const OUTPUT_BYTES: usize = 1_000;
 
 /// What went wrong around the processes.
 #[derive(Debug, thiserror::Error)]
@@ -50,6 +52,22 @@ fn failed(node: u64, doing: &'static str) -> impl Fn(io::Error) -> ProcessError 
     move |source| ProcessError::Io { node, doing, source }
 }
 
+/// What the nodes are. The default is this program, with no groups but those that it creates.
+#[derive(Debug, Default)]
+pub(crate) struct Binary {
+    pub path: Option<PathBuf>,
+    /// Ends each node's file.
+    pub tables: String,
+    /// Whether the files list the scenario's keyspaces.
+    pub has_keyspaces: bool,
+}
+
+impl Binary {
+    pub fn with_keyspaces() -> Self {
+        Self { has_keyspaces: true, ..Self::default() }
+    }
+}
+
 /// The processes, their configurations and their data.
 #[derive(Debug)]
 pub struct Processes {
@@ -70,16 +88,27 @@ impl Processes {
         logs: Option<&Path>,
         token: Option<&str>,
     ) -> Result<Self, ProcessError> {
+        Self::of(&Binary::with_keyspaces(), shape, logs, token)
+    }
+
+    pub(crate) fn of(
+        binary: &Binary,
+        shape: &ClusterShape,
+        logs: Option<&Path>,
+        token: Option<&str>,
+    ) -> Result<Self, ProcessError> {
         let here = failed(0, "making a directory for the cluster");
         let dir = tempfile::Builder::new().prefix("polyraft-chaos-").tempdir().map_err(&here)?;
-        let binary = std::env::current_exe().map_err(failed(0, "finding this program"))?;
+        let path = binary.path.as_ref().map_or_else(std::env::current_exe, std::path::absolute);
+        let path = path.map_err(failed(0, "finding the program"))?;
         let layout = ClusterLayout::new(dir.path(), CLUSTER, shape.nodes);
         let mut layout = layout.map_err(failed(0, "finding a free port"))?;
-        layout.groups = (1..=shape.keyspaces as u64).collect();
+        layout.groups = (1..=shape.keyspaces as u64).filter(|_| binary.has_keyspaces).collect();
         layout.tables = format!(
-            "[cluster.timing]\nheartbeat_interval = \"{}\"\nelection_timeout = \"{}\"",
+            "[cluster.timing]\nheartbeat_interval = \"{}\"\nelection_timeout = \"{}\"\n{}",
             humantime::format_duration(shape.heartbeat),
-            humantime::format_duration(shape.election_timeout)
+            humantime::format_duration(shape.election_timeout),
+            binary.tables
         );
         let authority = CertificateAuthority::create(CLUSTER, Validity::default())?;
         authority.save(&layout.certs)?;
@@ -87,7 +116,7 @@ impl Processes {
         for node in 1..=shape.nodes {
             authority.issue(NodeId::new(node))?.save(&layout.certs)?;
             let mut daemon =
-                layout.prepare(&binary, node).map_err(failed(node, "writing its configuration"))?;
+                layout.prepare(&path, node).map_err(failed(node, "writing its configuration"))?;
             if let Some(logs) = logs {
                 daemon.log = logs.join(format!("node-{node}.log"));
             }
@@ -168,6 +197,12 @@ impl Processes {
             None => Ok(()),
             Some(status) => Err(ProcessError::Ended { node, status, log: process.log.clone() }),
         }
+    }
+
+    /// The last lines that `node` has written.
+    pub(crate) fn last_output(&mut self, node: u64) -> String {
+        let log = std::fs::read(&self.process(node).log).unwrap_or_default();
+        String::from_utf8_lossy(&log[log.len().saturating_sub(OUTPUT_BYTES)..]).trim().to_owned()
     }
 
     fn process(&mut self, node: u64) -> &mut Daemon {

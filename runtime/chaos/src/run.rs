@@ -16,11 +16,14 @@ use super::impact::Writes;
 use super::injector::{Ground, Injected, Injector};
 use super::judge::judge;
 use super::nodes::{NodeAddresses, Poller, View, report};
-use super::processes::{ProcessError, Processes};
+use super::processes::{Binary, ProcessError, Processes};
 use super::scenario::Scenario;
 use super::sightings::Sightings;
 use super::violation::Violation;
 use super::workload::{Counts, KeyNames, Load, LoadPlan};
+
+/// Longest that nodes may take to answer, and then to have their keyspaces.
+const START_MAX: std::time::Duration = std::time::Duration::from_secs(60);
 
 /// What to run, and on what.
 #[derive(Debug)]
@@ -37,7 +40,7 @@ pub struct ChaosPlan {
 
 /// A running cluster.
 pub struct Attachment {
-    /// The admin interface and the etcd API of each node.
+    /// The admin interface and the port for clients of each node.
     pub addresses: Vec<(SocketAddr, SocketAddr)>,
     /// What its nodes want to see before they inject a fault, or, if so configured, are looked at.
     pub token: Option<String>,
@@ -79,15 +82,24 @@ pub enum ChaosError {
     /// The cluster does not serve, before anything was done to it.
     #[error("the cluster does not serve: {0}")]
     NotServing(Violation),
+    /// A process has ended, or has not opened its admin interface.
+    #[error("node {node} has not started; its output ends with:\n{output}")]
+    NotStarted {
+        /// The node.
+        node: u64,
+        /// Its last lines.
+        output: String,
+    },
+    /// A service's workload does not run, before anything was done to the cluster.
+    #[error("the workload {0}")]
+    Workload(String),
 }
 
-/// A cluster that serves.
-struct Stage {
-    nodes: Vec<NodeAddresses>,
-    /// Ids and names, in the order of the scenario.
-    keyspaces: Vec<(u64, String)>,
-    processes: Option<Processes>,
-    token: String,
+/// A cluster whose nodes answer.
+pub(crate) struct Stage {
+    pub nodes: Vec<NodeAddresses>,
+    pub processes: Option<Processes>,
+    pub token: String,
 }
 
 /// What was seen of a run.
@@ -106,16 +118,18 @@ pub async fn run(
     watch: impl FnOnce(Arc<Counts>),
 ) -> Result<ChaosReport, ChaosError> {
     let environment = environment(&plan);
-    let stage = Stage::set(&plan).await?;
+    let stage = Stage::set(&plan, &Binary::with_keyspaces()).await?;
     let ChaosPlan { scenario, seed, .. } = plan;
-    let (nodes, names) = (stage.nodes.clone(), stage.names());
+    let keyspaces = stage.keyspaces(scenario.cluster.keyspaces).await?;
+    let (groups, names): (Vec<_>, Vec<_>) = keyspaces.into_iter().unzip();
+    let nodes = stage.nodes.clone();
     let keys = KeyNames::new(rand::random());
     let audit = Audit { nodes, keyspaces: names.clone(), keys: keys.clone() };
     if let Some(late) = audit.wait_until_ready().await.into_iter().next() {
         return Err(ChaosError::NotServing(late));
     }
     let before = audit.revisions().await.map_err(ChaosError::NotServing)?;
-    let seen = perform(&scenario, seed, stage, keys, watch).await;
+    let seen = perform(&scenario, seed, (stage, groups, names.clone()), keys, watch).await;
     let Seen { history, injected, sightings } = seen;
     let (audited, violations) =
         conclude(audit, &before, &history, &injected, !environment.is_attached).await;
@@ -136,7 +150,7 @@ pub async fn run(
 async fn perform(
     scenario: &Scenario,
     seed: u64,
-    stage: Stage,
+    (stage, groups, keyspaces): (Stage, Vec<u64>, Vec<String>),
     keys: KeyNames,
     watch: impl FnOnce(Arc<Counts>),
 ) -> Seen {
@@ -144,7 +158,7 @@ async fn perform(
     let poller = Poller::start(&stage.nodes, &view, &stage.token);
     let load = Load::start(&LoadPlan {
         nodes: stage.nodes.clone(),
-        keyspaces: stage.names(),
+        keyspaces,
         shape: scenario.workload.clone(),
         keys,
         seed,
@@ -152,7 +166,7 @@ async fn perform(
     watch(Arc::clone(&load.counts));
     let ground = Ground {
         nodes: stage.nodes,
-        groups: stage.keyspaces.iter().map(|(group, _)| *group).collect(),
+        groups,
         processes: stage.processes,
         token: stage.token,
         view: view.clone(),
@@ -192,9 +206,9 @@ async fn conclude(
 
 impl Stage {
     /// Starts the cluster, or looks at the one that runs.
-    async fn set(plan: &ChaosPlan) -> Result<Self, ChaosError> {
+    pub async fn set(plan: &ChaosPlan, binary: &Binary) -> Result<Self, ChaosError> {
         let scenario = &plan.scenario;
-        let Some(attached) = &plan.attached else { return Self::started(plan).await };
+        let Some(attached) = &plan.attached else { return Self::started(plan, binary).await };
         if scenario.needs_processes() {
             return Err(ChaosError::NotOurs);
         }
@@ -211,48 +225,45 @@ impl Stage {
         if nodes.len() != asked {
             return Err(ChaosError::TooFew { what: "nodes", asked, found: nodes.len() });
         }
-        let stage = Self { nodes, keyspaces: Vec::new(), processes: None, token };
-        stage.with_keyspaces(scenario.cluster.keyspaces).await
+        Ok(Self { nodes, processes: None, token })
     }
 
-    async fn started(plan: &ChaosPlan) -> Result<Self, ChaosError> {
+    async fn started(plan: &ChaosPlan, binary: &Binary) -> Result<Self, ChaosError> {
         let shape = &plan.scenario.cluster;
         let token = format!("{:032x}", rand::random::<u128>());
-        // Nodes that need not be injected into run as they would anywhere.
-        let shown = plan.scenario.needs_injection().then_some(token.as_str());
-        let mut processes = Processes::prepare(shape, plan.logs.as_deref(), shown)?;
+        // Nodes that need not be injected into run as they would anywhere. A service's replicas are compared with the token.
+        let shown =
+            (plan.scenario.needs_injection() || !binary.has_keyspaces).then_some(token.as_str());
+        let mut processes = Processes::of(binary, shape, plan.logs.as_deref(), shown)?;
         let nodes = processes.addresses();
         for node in &nodes {
             processes.start(node.node)?;
         }
-        let mut stage = Self { nodes, keyspaces: Vec::new(), processes: Some(processes), token };
-        stage.wait_for_answers().await?;
-        stage.with_keyspaces(shape.keyspaces).await
-    }
-
-    /// Waits until every process answers, or has ended.
-    async fn wait_for_answers(&mut self) -> Result<(), ChaosError> {
-        for node in &self.nodes {
-            while report(node.admin, &self.token).await.is_none() {
-                if let Some(processes) = &mut self.processes {
-                    processes.check_alive(node.node)?;
+        let deadline = tokio::time::Instant::now() + START_MAX;
+        for &NodeAddresses { node, admin, .. } in &nodes {
+            while report(admin, &token).await.is_none() {
+                if processes.check_alive(node).is_err() || tokio::time::Instant::now() > deadline {
+                    return Err(ChaosError::NotStarted {
+                        node,
+                        output: processes.last_output(node),
+                    });
                 }
                 tokio::time::sleep(std::time::Duration::from_millis(20)).await;
             }
         }
-        Ok(())
+        Ok(Self { nodes, processes: Some(processes), token })
     }
 
-    async fn with_keyspaces(mut self, asked: usize) -> Result<Self, ChaosError> {
+    /// Ids and names, in the order of the scenario.
+    async fn keyspaces(&self, asked: usize) -> Result<Vec<(u64, String)>, ChaosError> {
         let admin = self.nodes[0].admin;
-        let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(60);
+        let deadline = tokio::time::Instant::now() + START_MAX;
         loop {
             let report = report(admin, &self.token).await.ok_or(ChaosError::Unreachable(admin))?;
             let found = report.groups.len();
             if found >= asked {
                 let named = report.groups.into_iter().map(|group| (group.group, group.name));
-                self.keyspaces = named.take(asked).collect();
-                return Ok(self);
+                return Ok(named.take(asked).collect());
             }
             if self.processes.is_none() || tokio::time::Instant::now() > deadline {
                 return Err(ChaosError::TooFew { what: "keyspaces", asked, found });
@@ -260,13 +271,9 @@ impl Stage {
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
         }
     }
-
-    fn names(&self) -> Vec<String> {
-        self.keyspaces.iter().map(|(_, name)| name.clone()).collect()
-    }
 }
 
-fn environment(plan: &ChaosPlan) -> Environment {
+pub(crate) fn environment(plan: &ChaosPlan) -> Environment {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Environment {
         version: env!("CARGO_PKG_VERSION"),

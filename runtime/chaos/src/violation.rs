@@ -58,6 +58,12 @@ pub enum Violation {
     /// A replica un-applied entries while its process lived.
     #[error("group {group} on node {node}: applied fell from {before} to {after}")]
     AppliedFell { node: u64, group: u64, before: u64, after: u64 },
+    /// A service's own workload has found a promise broken.
+    #[error("{reason}")]
+    Workload { reason: String },
+    /// The replicas of a service's group hold different rows.
+    #[error("{group}: replicas differ {row}")]
+    ReplicasDiffer { group: String, row: String },
     /// Something did not come back though every fault had ended.
     #[error("{what} did not come back within {within_s} s after the last fault: {last}")]
     NotRecovered { what: String, within_s: u64, last: String },

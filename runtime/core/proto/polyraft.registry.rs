@@ -282,6 +282,7 @@ pub mod refusal {
         BelowMinimum = 26,
         TooManySkips = 27,
         OtherTopic = 28,
+        NoMachine = 29,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -319,6 +320,7 @@ pub mod refusal {
                 Self::BelowMinimum => "KIND_BELOW_MINIMUM",
                 Self::TooManySkips => "KIND_TOO_MANY_SKIPS",
                 Self::OtherTopic => "KIND_OTHER_TOPIC",
+                Self::NoMachine => "KIND_NO_MACHINE",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -353,6 +355,7 @@ pub mod refusal {
                 "KIND_BELOW_MINIMUM" => Some(Self::BelowMinimum),
                 "KIND_TOO_MANY_SKIPS" => Some(Self::TooManySkips),
                 "KIND_OTHER_TOPIC" => Some(Self::OtherTopic),
+                "KIND_NO_MACHINE" => Some(Self::NoMachine),
                 _ => None,
             }
         }
@@ -728,6 +731,12 @@ pub struct Profile {
     pub weight: u32,
     #[prost(uint64, tag = "6")]
     pub replicas_max: u64,
+    /// ascending; from cluster version 14 on
+    #[prost(string, repeated, tag = "7")]
+    pub kinds: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// one for each kind
+    #[prost(uint32, repeated, tag = "8")]
+    pub machine_versions: ::prost::alloc::vec::Vec<u32>,
 }
 /// Lists instead of maps, ascending by key: every replica must write the same bytes.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -792,6 +801,9 @@ pub struct Layout {
     /// from cluster version 13 on
     #[prost(message, optional, tag = "10")]
     pub open_restore: ::core::option::Option<OpenRestore>,
+    /// from cluster version 14 on
+    #[prost(bool, tag = "11")]
+    pub is_disputed: bool,
 }
 /// A restore whose caller has not reported its end.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -923,6 +935,10 @@ pub mod change_layout {
         EndRestore = 11,
         /// likewise
         ForgetRestore = 12,
+        /// group; from cluster version 14 on
+        Dispute = 13,
+        /// likewise
+        EndDispute = 14,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -944,6 +960,8 @@ pub mod change_layout {
                 Self::RemoveNode => "KIND_REMOVE_NODE",
                 Self::EndRestore => "KIND_END_RESTORE",
                 Self::ForgetRestore => "KIND_FORGET_RESTORE",
+                Self::Dispute => "KIND_DISPUTE",
+                Self::EndDispute => "KIND_END_DISPUTE",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -962,6 +980,8 @@ pub mod change_layout {
                 "KIND_REMOVE_NODE" => Some(Self::RemoveNode),
                 "KIND_END_RESTORE" => Some(Self::EndRestore),
                 "KIND_FORGET_RESTORE" => Some(Self::ForgetRestore),
+                "KIND_DISPUTE" => Some(Self::Dispute),
+                "KIND_END_DISPUTE" => Some(Self::EndDispute),
                 _ => None,
             }
         }

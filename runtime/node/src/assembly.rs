@@ -249,6 +249,7 @@ pub fn settings(config: &NodeConfig) -> NodeSettings {
         profile: NodeProfile {
             labels: config.labels().clone(),
             replicas_max: limits.groups_max as u64,
+            machines: config.machines().map(|(kind, version)| (kind.to_owned(), version)).collect(),
         },
         in_sync: *config.in_sync(),
         balance: *config.balance(),

@@ -15,6 +15,7 @@ pub(crate) mod cluster;
 pub(crate) mod error;
 pub(crate) mod file;
 pub(crate) mod limits;
+mod machines;
 mod memory;
 mod placement;
 pub(crate) mod print;
@@ -76,6 +77,7 @@ pub struct NodeConfig {
     server: Value,
     variables: BTreeMap<String, String>,
     has_chaos: bool,
+    machines: BTreeMap<String, u32>,
     trace_sink: Option<Arc<dyn TraceSink>>,
 }
 
@@ -651,6 +653,7 @@ impl NodeConfigBuilder {
             compare: self.compare,
             balance: self.balance,
             has_chaos: false,
+            machines: BTreeMap::new(),
             trace_sink: None,
         }
     }

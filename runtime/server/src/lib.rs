@@ -31,6 +31,7 @@ pub use polyraft_service::admin::{
 pub use polyraft_service::cluster::{change_request, cluster_report};
 pub use polyraft_service::listener::http2_authority;
 pub use polyraft_service::process::{line_writer, output};
+pub use polyraft_service::systemd;
 
 pub mod commands;
 mod config_review;
@@ -38,7 +39,6 @@ pub mod etcd_settings;
 pub mod instance;
 pub mod metric_catalogue;
 pub mod server_config;
-pub mod systemd;
 
 // Of the following modules only the named items are stable.
 

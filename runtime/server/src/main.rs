@@ -1,33 +1,18 @@
 //! The `polyraft` binary.
 
-use std::io::IsTerminal;
 use std::process::ExitCode;
 
 use clap::Parser;
-use polyraft_server::commands::{Cli, LogFormat};
-use polyraft_server::{descriptors, etcd_settings, output, request_threads};
-use tracing_subscriber::EnvFilter;
+use polyraft_server::commands::Cli;
+use polyraft_server::{etcd_settings, output};
+use polyraft_service::process::entry;
 
 /// Proposals are many small buffers that one thread makes and another drops.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 pub(crate) fn main() -> ExitCode {
-    std::panic::set_hook(Box::new(output::tell_of_panic));
-    let code = match request_threads::start() {
-        Ok(runtime) => {
-            let code = runtime.block_on(run());
-            // A thread that waits for a disk must not keep the process.
-            runtime.shutdown_background();
-            code
-        }
-        Err(error) => {
-            output::complain(&format!("polyraft: no threads for requests: {error}"));
-            ExitCode::FAILURE
-        }
-    };
-    output::finish();
-    code
+    entry::run("polyraft", run())
 }
 
 async fn run() -> ExitCode {
@@ -35,14 +20,7 @@ async fn run() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => return refuse(&error),
     };
-    let filter = EnvFilter::try_from_default_env()
-        .unwrap_or_else(|_| EnvFilter::new(cli.default_log_level()));
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(output::stderr);
-    match cli.log_format {
-        LogFormat::Text => log.with_ansi(std::io::stderr().is_terminal()).init(),
-        LogFormat::Json => log.json().flatten_event(true).init(),
-    }
-    descriptors::raise_limit();
+    entry::prepare(cli.log_format, cli.default_log_level());
     match cli.run().await {
         Ok(code) => code,
         Err(error) => {

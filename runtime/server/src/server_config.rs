@@ -175,6 +175,8 @@ impl ServerSettings {
 }
 
 /// Settings whose keys were also checked against each other, so that these errors come with all others of a file.
+#[derive(Serialize)]
+#[serde(transparent)]
 pub(crate) struct ConsistentSettings(pub ServerSettings);
 
 impl<'de> Deserialize<'de> for ConsistentSettings {

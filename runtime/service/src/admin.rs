@@ -51,6 +51,7 @@ mod topic_routes;
 mod zone_check;
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::future::Future;
 
 use axum::extract::{Query, State};
@@ -98,26 +99,23 @@ impl Admin {
         listener: TcpListener,
         stopped: impl Future<Output = ()> + Send + 'static,
     ) -> std::io::Result<()> {
-        self.serve_services(Kinds::default(), Router::new(), listener, stopped).await;
-        Ok(())
+        let (routes, watch) = self.into_routes(Kinds::default(), Router::new());
+        let listener = Listener::new(listener, "admin", descriptors::for_admin());
+        tokio::select! {
+            () = listener.serve(routes, stopped) => Ok(()),
+            never = watch => match never {},
+        }
     }
 
-    /// As [`Self::serve`], for a node with groups of these kinds, and with the routes that its services have `added`.
-    #[doc(hidden)]
-    pub async fn serve_services(
+    /// The routes for a node with groups of these kinds, with those that its services have `added`; and a task that they need.
+    pub(crate) fn into_routes(
         self,
         kinds: Kinds,
         added: Router,
-        listener: TcpListener,
-        stopped: impl Future<Output = ()> + Send + 'static,
-    ) {
+    ) -> (Router, impl Future<Output = Infallible> + Send + use<>) {
         let rates = GroupRates::default();
         let watch = rates.clone().watch(self.node.clone());
-        let listener = Listener::new(listener, "admin", descriptors::for_admin());
-        tokio::select! {
-            () = listener.serve(self.routes(rates, kinds, added), stopped) => {}
-            never = watch => match never {},
-        }
+        (self.routes(rates, kinds, added), watch)
     }
 
     fn routes(self, rates: GroupRates, kinds: Kinds, added: Router) -> Router {

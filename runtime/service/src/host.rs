@@ -5,19 +5,19 @@
 //!                                      └ start:    listeners, admin routes and background tasks
 //! ```
 //!
-//! Promise: a service makes the state machines of its own kind only.
+//! Promise: a service makes the state machines of its own kind only. A replica of a kind without a service is faulted.
 //! Not here: which services a server has (`polyraft-server`).
 
 use std::collections::BTreeMap;
 
 use axum::Router;
 use metrics_exporter_prometheus::PrometheusHandle;
-use polyraft::{GroupSpec, Node, NodeConfig, StartError, StateMachine};
+use polyraft::{GroupSpec, NoMachine, Node, NodeConfig, StartError, StateMachine};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::access::{Access, AccessRole};
-use crate::kinds::{KEYSPACE, Kinds, TopicRule};
+use crate::kinds::{self, KEYSPACE, Kinds, TopicRule};
 use crate::otlp::Otlp;
 
 /// Makes a group's state machine whenever a replica starts or is rebuilt.
@@ -25,8 +25,14 @@ pub type Machines = Box<dyn Fn(&GroupSpec) -> Box<dyn StateMachine> + Send + Syn
 
 /// Serves the groups of one kind. Its constructor does everything that can fail, such as binding ports.
 pub trait Service: Send {
-    /// The kind. It is stored in the groups' names, so it has no `/` and never changes.
+    /// The kind. It is stored in the groups' names, so it has no `/` and never changes. The groups without a topic belong to the
+    /// kind `""`, or else to [`KEYSPACE`].
     fn kind(&self) -> &'static str;
+
+    /// The [version](StateMachine::machine_version) of its machines, which the node announces. Default: 0.
+    fn machine_version(&self) -> u32 {
+        0
+    }
 
     /// The factory of its groups' state machines. Called once, before the node starts.
     fn machines(&self) -> Machines;
@@ -68,7 +74,7 @@ impl Host {
     /// The node does not start.
     ///
     /// # Panics
-    /// Two services have the same kind, a kind has a `/`, or no service has keyspaces.
+    /// Two services have the same kind, or a kind has a `/`.
     pub async fn start(
         config: NodeConfig,
         services: Vec<Box<dyn Service>>,
@@ -77,7 +83,7 @@ impl Host {
         otlp: Option<&Otlp>,
     ) -> Result<Self, StartError> {
         let (kinds, machines) = machines_by_kind(&services);
-        let node = Node::start(config, machines).await?;
+        let node = Node::start(announcing(config, &services), machines).await?;
         let (stopping, tasks) = (watch::Sender::new(false), JoinSet::new());
         let admin_routes = Router::new();
         let mut host = Self { node, kinds, access, metrics, admin_routes, stopping, tasks };
@@ -138,10 +144,33 @@ fn machines_by_kind(services: &[Box<dyn Service>]) -> (Kinds, Machines) {
     let by_kind: BTreeMap<_, _> = services.iter().map(|it| (it.kind(), it.machines())).collect();
     assert_eq!(by_kind.len(), services.len(), "two services have the same kind");
     assert!(by_kind.keys().all(|kind| !kind.contains('/')), "a kind has a slash");
-    assert!(by_kind.contains_key(KEYSPACE), "no service has keyspaces");
     let rules = services.iter().map(|it| (it.kind(), it.topic_rule()));
     let unreachable = services.iter().filter(|it| !it.has_listener()).map(|it| it.kind());
     let kinds =
         Kinds::new(by_kind.keys().copied()).with_rules(rules).without_listeners(unreachable);
-    (kinds.clone(), Box::new(move |group| by_kind[kinds.of(group.name())](group)))
+    let machine = move |group: &GroupSpec| {
+        let machines = match kinds::of_topic(group.name()) {
+            Some(kind) => by_kind.get(kind).ok_or_else(|| format!("kind {kind:?}")),
+            None => (by_kind.get("").or(by_kind.get(KEYSPACE)))
+                .ok_or_else(|| "groups without a topic".to_owned()),
+        };
+        match machines {
+            Ok(machines) => machines(group),
+            Err(what) => {
+                Box::new(NoMachine::new(format!("this program has no state machine for {what}")))
+            }
+        }
+    };
+    (kinds, Box::new(machine))
+}
+
+fn announcing(mut config: NodeConfig, services: &[Box<dyn Service>]) -> NodeConfig {
+    for service in services {
+        let (kind, version) = (service.kind(), service.machine_version());
+        config = config.with_machine(kind, version);
+        if kind == KEYSPACE {
+            config = config.with_machine("", version);
+        }
+    }
+    config
 }

@@ -1,6 +1,7 @@
 //! Kinds of groups. A group's name gives its kind, and the kind selects its service.
 //!
-//! Promise: a group is a keyspace unless its name begins with `__t/KIND/` and the server has a service for `KIND`.
+//! Promise: a group whose name begins with `__t/KIND/` has that kind, and any other is a keyspace. Only where nothing is known of kinds
+//! are all groups keyspaces.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,12 +43,20 @@ pub struct Kinds {
     rules: BTreeMap<String, TopicRule>,
     #[serde(skip)]
     without_listener: BTreeSet<String>,
+    #[serde(skip)]
+    lacks_keyspaces: bool,
+}
+
+/// The kind in a partition's name.
+pub(crate) fn of_topic(name: &str) -> Option<&str> {
+    Some(name.strip_prefix(PREFIX)?.split_once('/')?.0)
 }
 
 impl Kinds {
     pub(crate) fn new<'a>(kinds: impl IntoIterator<Item = &'a str>) -> Self {
-        let others = kinds.into_iter().filter(|kind| *kind != KEYSPACE);
-        Self { others: others.map(str::to_owned).collect(), ..Self::default() }
+        let mut others: BTreeSet<_> = kinds.into_iter().map(str::to_owned).collect();
+        others.remove("");
+        Self { lacks_keyspaces: !others.remove(KEYSPACE), others, ..Self::default() }
     }
 
     pub(crate) fn with_rules<'a>(self, rules: impl Iterator<Item = (&'a str, TopicRule)>) -> Self {
@@ -75,10 +84,7 @@ impl Kinds {
 
     /// The kind of the group with this name.
     pub fn of<'a>(&self, name: &'a str) -> &'a str {
-        match name.strip_prefix(PREFIX).and_then(|rest| rest.split_once('/')) {
-            Some((kind, _)) if self.others.contains(kind) => kind,
-            _ => KEYSPACE,
-        }
+        of_topic(name).filter(|_| !self.has_only_keyspaces()).unwrap_or(KEYSPACE)
     }
 
     /// Whether the group with this name is a keyspace.
@@ -87,7 +93,8 @@ impl Kinds {
     }
 
     pub(crate) fn all(&self) -> Vec<&str> {
-        [KEYSPACE].into_iter().chain(self.others.iter().map(String::as_str)).collect()
+        let keyspace = (!self.lacks_keyspaces).then_some(KEYSPACE);
+        keyspace.into_iter().chain(self.others.iter().map(String::as_str)).collect()
     }
 
     pub(crate) fn has_only_keyspaces(&self) -> bool {
@@ -100,12 +107,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_is_a_keyspace_unless_a_service_has_its_kind() {
+    fn a_group_is_a_keyspace_unless_its_name_has_another_kind() {
         let kinds = Kinds::new([KEYSPACE, "log"]);
         assert_eq!(kinds.of("__t/log/7/0"), "log");
-        for name in ["default", "log", "log/7", "__t/log", "__t/logs/7/0", "a__t/log/7/0"] {
+        for name in ["default", "log", "log/7", "__t/log", "__t/keyspace/7/0", "a__t/log/7/0"] {
             assert!(kinds.is_keyspace(name), "{name}");
         }
+        assert_eq!(
+            kinds.of("__t/bank/7/0"),
+            "bank",
+            "etcd's requests must not reach another program's groups"
+        );
+        assert_eq!(Kinds::new(["", "log"]).all(), ["log"]);
         assert!(Kinds::default().is_keyspace("__t/log/7/0"));
         assert!(Kinds::new([KEYSPACE]).has_only_keyspaces());
     }

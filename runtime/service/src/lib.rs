@@ -1,15 +1,14 @@
-//! What the services of a polyraft server share.
+//! From state machines to a production process: [`Program`] runs a node with its file, admin interface, metrics, probes and signals.
+//! It compiles nothing of etcd or Kafka. `docs/tutorial.md` builds a sharded bank with it.
 //!
 //! ```text
-//! admin ─┬→ access ───┬→ process        host → access, kinds, otlp
-//!        ├→ listener ─┘
-//!        └→ cluster → kinds
+//! program → node_command → systemd → server ─┬→ admin ─┬→ access, listener → process
+//!                                            │         └→ cluster → kinds
+//!                                            └→ host → access, kinds, otlp
 //! ```
 //!
-//! This crate is internal to `polyraft-server`, which re-exports the stable part.
-//!
-//! A [`host::Service`] brings the state machine and the protocol for one of the [`kinds`] of groups. Log filters know the
-//! modules of this crate as `polyraft_server::…`, so every log call names its target.
+//! The items at the root are stable, and so are the types that they name. The modules are what the services of `polyraft-server` share:
+//! their paths stay, but their types may change. Log filters know them as `polyraft_server::…`, so every log call names its target.
 //!
 //! Not here: any service's protocol; etcd's is in `polyraft-etcd`.
 
@@ -25,5 +24,15 @@ pub mod listener;
 pub mod memory;
 pub mod metric_catalogue;
 pub mod mutation;
+pub mod node_command;
 pub mod otlp;
 pub mod process;
+mod program;
+pub mod server;
+pub mod systemd;
+
+pub use access::AccessRole;
+pub use axum;
+pub use node_command::{BoxError, NodeArgs};
+pub use process::recorder::builder as metrics_builder;
+pub use program::{Config, Context, NoSettings, Program, ProgramError, Settings};

@@ -35,7 +35,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, Interest};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SemaphorePermit, watch};
 use tokio::task::JoinSet;
-use tonic::codegen::Service;
+use tower_service::Service;
 
 use crate::listener::client_tls::{CertifiedUser, ClientTls};
 use crate::listener::http2_authority::AuthorityFilter;
@@ -196,7 +196,7 @@ pub struct Listener {
 
 impl Listener {
     /// Serves what connects to `socket`, each connection on a permit of `places`. `api` names it in metrics:
-    /// `etcd`, `kafka` or `admin`.
+    /// `etcd`, `kafka`, `admin` or `service`.
     pub fn new(socket: TcpListener, api: &'static str, places: &'static Semaphore) -> Self {
         polyraft::metric_catalogue::describe_table(crate::metric_catalogue::METRICS);
         let own = (Arc::new(Semaphore::new(0)), None);

@@ -2,7 +2,7 @@
 
 use polyraft::metric_catalogue::{Label, label, table};
 
-const API: Label = label("api", &["etcd", "admin", "kafka"]);
+const API: Label = label("api", &["etcd", "admin", "kafka", "service"]);
 const OUTPUT: Label = label("output", &["log", "audit"]);
 
 table! {

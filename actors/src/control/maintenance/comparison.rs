@@ -1,6 +1,6 @@
 //! Comparison of replicas: on request, and in the background for the groups that this node leads.
 //!
-//! Promise: it writes no entry and sends no Raft message, so an idle group stays idle. A replica is taken out of service
+//! Promise: it writes no entry to the group and sends no Raft message, so an idle group stays idle. A replica is taken out of service
 //! only if a majority of the voters agrees against it.
 //! Not here: the order of the questions ([`polyraft_core::maintenance::comparison`]).
 
@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use polyraft_core::apply::executor::{Executor, QueryError};
+use polyraft_core::cluster::cluster_version::WITH_MACHINES;
 use polyraft_core::cluster::fence::ReplicaFence;
+use polyraft_core::cluster::registry::LayoutCommand;
 use polyraft_core::error::with_causes;
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId};
 use polyraft_core::maintenance::comparison::{self, Mismatch, ROWS_MAX, Walk};
@@ -24,6 +26,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::positions::{self, ask_all};
 use super::{Outcome, Refused, call, running, until, with_executor};
+use crate::control::registry_client;
 use crate::directory::GroupCell;
 use crate::messages::supervisor::Supervise;
 use crate::node::node_parts::NodeParts;
@@ -146,6 +149,7 @@ pub async fn compare(parts: &Arc<NodeParts>, group: GroupId, bytes_per_second: u
         }
     };
     metrics::counter!("polyraft_comparisons_total").increment(u64::from(walk.nodes().len() > 1));
+    let is_equal = outcome == comparison::Outcome::Equal;
     let difference = match outcome {
         comparison::Outcome::Differs(mismatch) => {
             Some(act(parts, group, &replicas, mismatch).await)
@@ -153,7 +157,25 @@ pub async fn compare(parts: &Arc<NodeParts>, group: GroupId, bytes_per_second: u
         _ => None,
     };
     let (nodes, (rows, bytes)) = (walk.nodes().clone(), walk.equal);
+    match &difference {
+        Some(difference) => note_dispute(parts, group, difference.minority.is_empty()).await,
+        // A replica that was left out may be the one that differs.
+        None if is_equal && left_out.is_empty() => note_dispute(parts, group, false).await,
+        None => {}
+    }
     Comparison { nodes, left_out, rows, bytes, difference }
+}
+
+/// Has the registry keep whether a group's replicas differ without a majority, since nothing else about the group shows it.
+async fn note_dispute(parts: &Arc<NodeParts>, group: GroupId, is_disputed: bool) {
+    let Some(registry) = parts.registry_view().newest() else { return };
+    if registry.version() < WITH_MACHINES || registry.is_disputed(group) == is_disputed {
+        return;
+    }
+    let noted = LayoutCommand::SetDisputed(group, is_disputed).into();
+    if let Err(error) = registry_client::insist(parts, noted).await {
+        tracing::error!(%group, is_disputed, %error, "the registry lacks the result of a comparison");
+    }
 }
 
 async fn ask(

@@ -43,6 +43,9 @@ spec:
             - name: backup
               image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
               imagePullPolicy: {{ .Values.image.pullPolicy }}
+              {{- if $.Values.program }}
+              command: [/usr/local/bin/polyraft]
+              {{- end }}
               args: [cluster, backup, /backups, --token-file, /etc/polyraft/tokens/operate,
                 --keep, "{{ int64 (.Values.backup.keep | default 7) }}", --rate, {{ .Values.backup.rate | default "32MiB" | quote }},
                 --admin, "{{ include "polyraft.peers" . }}.{{ .Release.Namespace }}.svc.{{ .Values.cluster.domain }}:2381"]

@@ -27,6 +27,7 @@ data:
 {{- end }}
 
 {{- define "polyraft.config" }}
+    {{- $server := ternary .Values.server dict (not .Values.program) }}
     # The same on every node; what differs comes from the pod's environment.
     node_id = 1
     data_dir = "/var/lib/polyraft/data"
@@ -48,18 +49,20 @@ data:
       { id = {{ $id }}, address = "{{ include "polyraft.host" (list $ $id) }}:7400" },
     {{- end }}
     ]
+    {{- if not .Values.program }}
     groups = [
     {{- range .Values.cluster.groups }}
       { id = {{ int64 .id }}, name = {{ .name | quote }}{{ with .nodes }}, nodes = {{ toJson . }}{{ end }} },
     {{- end }}
     ]
+    {{- end }}
     {{- include "polyraft.table" (list "in_sync" .Values.inSync) }}
     {{- include "polyraft.table" (list "balance" .Values.balance) }}
 
     [server]
     client_listen = ":2379"
     admin_listen = ":2381"
-    {{- range $key, $value := omit .Values.server "auto_compaction_by_keyspace" "keyspace_by_user" }}
+    {{- range $key, $value := omit $server "auto_compaction_by_keyspace" "keyspace_by_user" }}
     {{ $key }} = {{ toJson $value }}
     {{- end }}
 
@@ -67,7 +70,7 @@ data:
     {{- range $id := include "polyraft.ids" $ | splitList "," }}
     {{ $id }} = "http://{{ include "polyraft.host" (list $ $id) }}:2379"
     {{- end }}
-    {{- range $table, $pairs := pick .Values.server "auto_compaction_by_keyspace" "keyspace_by_user" }}
+    {{- range $table, $pairs := pick $server "auto_compaction_by_keyspace" "keyspace_by_user" }}
 
     [server.{{ $table }}]
     {{- range $key, $value := $pairs }}

@@ -1,6 +1,9 @@
 {{- if lt (int .Values.terminationGracePeriodSeconds) (int (add .Values.preStopSeconds 15)) }}
 {{- fail (printf "terminationGracePeriodSeconds = %v: must be at least preStopSeconds (%v) and 15 more, for the drain" .Values.terminationGracePeriodSeconds .Values.preStopSeconds) }}
 {{- end }}
+{{- if and .Values.program (.Values.kafka).enabled }}
+{{- fail "kafka.enabled: only polyraft itself serves Kafka's protocol, and `program` is set" }}
+{{- end }}
 {{- /* How long a pod waits until the cluster can spare it: all of the grace but the delay, the drain and 5 s to spare. */ -}}
 {{- $checkSeconds := sub .Values.terminationGracePeriodSeconds (add .Values.preStopSeconds 25) }}
 {{- /* Of fewer than three nodes none can ever be spared. */ -}}
@@ -98,6 +101,9 @@ spec:
         - name: polyraft
           image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
           imagePullPolicy: {{ .Values.image.pullPolicy }}
+          {{- with .Values.program }}
+          command: [{{ quote . }}]
+          {{- end }}
           args: [node, --config, /etc/polyraft/node.toml]
           env:
             - name: POLYRAFT_NODE_ID

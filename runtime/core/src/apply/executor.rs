@@ -27,6 +27,7 @@ use crate::apply::feed::{Cursor, Feed};
 use crate::apply::files::{self, FileAnswer, FileQuery};
 use crate::apply::gate::{ApplyGate, GateCursor, GateFault};
 use crate::apply::machine_state::MachineState;
+use crate::apply::required_version;
 use crate::apply::sessions::{Outcome, Sessions};
 use crate::cluster::fence::ReplicaFence;
 use crate::entry::{EntryKind, LogEntry};
@@ -98,6 +99,16 @@ pub enum ApplyFault {
     /// The machine's own storage could not be made durable.
     #[error("the state machine cannot persist")]
     Persist(#[source] ApplyError),
+    /// The group may have commands or rows that the machine would misread.
+    #[error(
+        "the state machine has version {version}, and the group needs {required} or later: start a newer program on this node"
+    )]
+    MachineTooOld {
+        /// The machine's.
+        version: u32,
+        /// What `Node::machine_version` has told a caller.
+        required: u32,
+    },
     /// A row of the state is not what was written.
     #[error("the state is damaged: {0}")]
     Damaged(#[source] StorageError),
@@ -200,6 +211,8 @@ impl Executor {
         }
         self.feed = self.state.reserved(|state| Feed::load(state))?;
         self.state.last_restore = self.feed.last_restore();
+        let required = self.state.reserved(|state| required_version::load(state))?;
+        self.check_version(required)?;
         self.state.reported(self.machine.open(&self.state)).map_err(ApplyFault::Open)?;
         let applied = self.applied();
         self.own_durable = self.machine.own_storage().map(|own| own.durable());
@@ -222,6 +235,13 @@ impl Executor {
             Some(durable) if is_ahead(durable) => {
                 Err(ApplyFault::OwnStorageAhead { durable, applied })
             }
+            _ => Ok(()),
+        }
+    }
+
+    fn check_version(&self, required: u32) -> Result<(), ApplyFault> {
+        match self.machine.machine_version() {
+            version if version < required => Err(ApplyFault::MachineTooOld { version, required }),
             _ => Ok(()),
         }
     }
@@ -451,6 +471,10 @@ impl Executor {
                 .state
                 .reserved(|state| self.sessions.admit(state, stamp, at, (is_atomic, unit)))?
         {
+            if let Some(required) = required_version::of_unit(stamp, unit) {
+                self.check_version(required)?;
+                self.state.reserved(|state| required_version::raise(state, required))?;
+            }
             return Ok(Some(outcome));
         }
         let start = responses.len();

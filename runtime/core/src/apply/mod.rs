@@ -8,6 +8,7 @@ pub mod gate;
 mod machine_state;
 pub mod no_machine;
 pub mod own_snapshot;
+pub mod required_version;
 mod restored;
 mod rows;
 mod sessions;

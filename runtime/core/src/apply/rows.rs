@@ -16,6 +16,7 @@ pub(super) enum Kind {
     Files = b'n',
     Restored = b'r',
     Session = b's',
+    RequiredVersion = b'v',
 }
 
 pub(super) fn key(kind: Kind, parts: &[&[u8]]) -> Vec<u8> {

@@ -135,8 +135,11 @@ pub fn cluster<'a>(registry: &'a Registry, usages: &BTreeMap<NodeId, Usage>) -> 
         (*id, node)
     });
     let groups = registry.groups().keys().filter(|id| **id != REGISTRY_GROUP);
+    let is_uniform = registry.has_uniform_machines();
+    let unfit = groups.clone().filter(|_| !is_uniform);
     Cluster {
         nodes: nodes.collect(),
+        unfit: unfit.map(|id| (*id, registry.nodes_unfit_for(*id))).collect(),
         groups: groups.filter_map(|id| group(registry, *id, usages)).collect(),
     }
 }

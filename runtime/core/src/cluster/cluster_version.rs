@@ -24,6 +24,7 @@
 //! | 11 | the sum of the registry's rows |
 //! | 12 | the digest of each state, second copies in the log and the data directory, the counts in etcd's commands |
 //! | 13 | backups of one moment, planned removals, topics that grow with the cluster, the jump of Kafka's offsets |
+//! | 14 | the kinds and versions of each node's machines, replicas that differ without a majority |
 //!
 //! Promise: the registry's version never falls. From version 2 on, nodes of versions 0 and 1 neither start on a member's
 //! data directory nor connect. This build does not serve in a cluster of a later version than its own. Release 0.1.2 lacks that
@@ -49,5 +50,7 @@ pub const WITH_REGISTRY_SUM: u32 = 11;
 pub const WITH_DIGESTS: u32 = 12;
 /// The version that brought backups of one moment, and one planner for all placement.
 pub const WITH_MOMENTS: u32 = 13;
+/// The version that brought the kinds and versions of each node's machines.
+pub const WITH_MACHINES: u32 = 14;
 /// The newest version that this build supports.
-pub const NEWEST: u32 = 13;
+pub const NEWEST: u32 = 14;

@@ -20,7 +20,8 @@ mod tally;
 mod tests;
 mod warnings;
 
-use std::collections::BTreeMap;
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
 
 use self::balancer::{Start, balance};
 use self::layout::{Layout, Resource};
@@ -37,6 +38,19 @@ pub struct Cluster<'a> {
     pub nodes: BTreeMap<NodeId, PlanNode>,
     /// Ascending by id.
     pub groups: Vec<PlanGroup<'a>>,
+    /// The nodes that must get no replica of a group, since their programs cannot run it.
+    pub unfit: BTreeMap<GroupId, BTreeSet<NodeId>>,
+}
+
+impl Cluster<'_> {
+    /// The cluster for new groups that these nodes cannot run.
+    pub fn without(&self, nodes: &BTreeSet<NodeId>) -> Cow<'_, Self> {
+        let mut cluster = Cow::Borrowed(self);
+        for node in nodes {
+            cluster.to_mut().nodes.remove(node);
+        }
+        cluster
+    }
 }
 
 /// One node.

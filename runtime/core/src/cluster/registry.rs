@@ -15,7 +15,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::cluster_version::{
-    WITH_BACKUPS, WITH_CHECKS, WITH_MOMENTS, WITH_REGISTRY, WITH_SESSIONS, WITH_TOPICS,
+    WITH_BACKUPS, WITH_CHECKS, WITH_MACHINES, WITH_MOMENTS, WITH_REGISTRY, WITH_SESSIONS,
+    WITH_TOPICS,
 };
 use crate::cluster::skip::CommandAt;
 use crate::cluster::topic::{Topic, TopicId};
@@ -369,17 +370,17 @@ impl Command {
             Self::Checked { .. } | Self::CancelRemoval { .. } | Self::CancelMove { .. } => {
                 WITH_CHECKS
             }
-            Self::Layout(command)
-                if matches!(
-                    **command,
-                    LayoutCommand::RemoveNode(_)
-                        | LayoutCommand::EndRestore(_)
-                        | LayoutCommand::ForgetRestore(_)
-                ) =>
-            {
-                WITH_MOMENTS
-            }
-            Self::PutTopics(_) | Self::DeleteTopic(..) | Self::Layout(_) => WITH_TOPICS,
+            Self::Layout(command) => match &**command {
+                LayoutCommand::SetProfile(_, profile) if !profile.machines.is_empty() => {
+                    WITH_MACHINES
+                }
+                LayoutCommand::SetDisputed(..) => WITH_MACHINES,
+                LayoutCommand::RemoveNode(_)
+                | LayoutCommand::EndRestore(_)
+                | LayoutCommand::ForgetRestore(_) => WITH_MOMENTS,
+                _ => WITH_TOPICS,
+            },
+            Self::PutTopics(_) | Self::DeleteTopic(..) => WITH_TOPICS,
             Self::DecideSkip { .. } => WITH_SESSIONS,
             Self::Restore(_) | Self::NoteBackup(_) => WITH_BACKUPS,
             _ => WITH_REGISTRY,
@@ -661,6 +662,7 @@ mod groups;
 mod index;
 mod layouts;
 mod metadata_error;
+mod node_machines;
 mod nodes;
 mod open_restore;
 mod refusal;

@@ -14,6 +14,7 @@
 use std::collections::BTreeMap;
 
 use crate::cluster::registry::{Refusal, RegistryError};
+use crate::error::ProposeError;
 use crate::ids::{LogIndex, NodeId};
 
 /// Most commands that one group can skip.
@@ -60,6 +61,9 @@ pub enum ReplicaError {
     /// The replica on this node waits for its first snapshot, or cannot open its state.
     #[error("the replica on node {0} has not opened its state machine")]
     NotOpen(NodeId),
+    /// The group has not committed the version, so an older machine could still apply its entries.
+    #[error("the group has not recorded the version of its machines")]
+    NotRecorded(#[source] ProposeError),
     /// A skip would make the other replicas differ from the one on this node.
     #[error(
         "the replica on node {0} has applied the entry, or is applying it: the others need a state machine that applies it too"

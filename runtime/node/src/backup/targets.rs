@@ -57,6 +57,7 @@ pub(super) async fn look(
     let down = restoration.awaits(&registry);
     let nowhere = || "no node can take it: see their disks and `limits.groups_max`".to_owned();
     target.obstacle = (target.obstacle)
+        .or(missing_machine(&registry, &restoration))
         .or(down.map(|node| format!("node {node} does not run. {ADVICE}")))
         .or(restoration.is_nowhere().then(nowhere));
     target.warning = warning(&registry, &restoration, &running);
@@ -79,6 +80,20 @@ async fn prepared(parts: &Arc<NodeParts>) -> Outcome<Arc<Registry>> {
     starting.map_or(Ok(registry), |node| Err(Unavailable(format!("node {node} is still joining"))))
 }
 
+fn kind_of(restoration: &Restoration) -> &str {
+    restoration.topic().map_or("", |topic| topic.kind())
+}
+
+/// Why a group cannot be restored, if no member has its state machine.
+fn missing_machine(registry: &Registry, restoration: &Restoration) -> Option<String> {
+    let kind = kind_of(restoration);
+    let unfit = registry.nodes_without(kind);
+    let what =
+        if kind.is_empty() { "groups without a topic".into() } else { format!("kind {kind:?}") };
+    let lacks_all = registry.joined_members().all(|node| unfit.contains(&node));
+    lacks_all.then(|| format!("no node's program has a state machine for {what}"))
+}
+
 /// With the members that run.
 fn fitted(
     parts: &NodeParts,
@@ -88,12 +103,13 @@ fn fitted(
     let mut usages = metadata_calls::usages(parts);
     usages.retain(|node, _| is_connected(parts, *node));
     let full = usages.iter().filter(|(_, it)| it.disk.is_some_and(planner::is_too_full));
+    let unfit = registry.nodes_without(kind_of(&restoration));
     let nodes = RestoreNodes {
         running: registry.joined_members().filter(|node| is_connected(parts, *node)).collect(),
-        full: full.map(|(node, _)| *node).collect(),
+        full: full.map(|(node, _)| *node).chain(unfit.clone()).collect(),
     };
     let fitted = restoration.fitted(registry, &nodes, |rule, kept| {
-        balancer::for_restore(registry, &usages, rule, kept)
+        balancer::for_restore(registry, &usages, rule, kept, &unfit)
     });
     (fitted, nodes.running)
 }

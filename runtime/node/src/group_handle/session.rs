@@ -30,10 +30,15 @@ impl GroupHandle {
     /// # Ok(()) }
     /// ```
     pub async fn open_session(&self, name: &str) -> Result<u64, ProposeError> {
+        let next = self.opening(name).propose("").await?.response.body().first_chunk().copied();
+        next.map(u64::from_be_bytes).ok_or(ProposeError::Unknown { group: self.id() })
+    }
+
+    /// A handle whose proposals open the session `name`, and never reach the machine.
+    pub(crate) fn opening(&self, name: &str) -> Self {
         let mut handle = self.clone();
         handle.group.session = Some((name.into(), None));
-        let next = handle.propose("").await?.response.body().first_chunk().copied();
-        next.map(u64::from_be_bytes).ok_or(ProposeError::Unknown { group: self.id() })
+        handle
     }
 
     /// The same handle for one proposal of an [open](Self::open_session) session. However often it is repeated, on any node, it is

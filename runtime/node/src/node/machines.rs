@@ -1,7 +1,10 @@
 //! Machines: the versions that a group's replicas run, and the way past a command that none of them can apply.
 
 use polyraft_actors::control::machine_calls;
+use polyraft_core::apply::required_version;
+use polyraft_core::cluster::registry::Refusal;
 use polyraft_core::cluster::skip::ReplicaError;
+use polyraft_core::error::ProposeError;
 use polyraft_core::ids::{GroupId, LogIndex};
 
 use crate::node::Node;
@@ -10,9 +13,12 @@ impl Node {
     /// The lowest [version](crate::StateMachine::machine_version) among all replicas of a group, learners and those being
     /// added included. Works on any node that knows the group. It asks the registry and every replica, so keep the answer.
     ///
+    /// **The group records the answer, and that cannot be undone:** from then on, a replica with an older machine is faulted before
+    /// it applies anything. Below cluster version 7 nothing is recorded, and a warning is logged.
+    ///
     /// # Errors
     /// A replica's version is still unknown after 5 s: the error names its node. Or the registry does not answer, or has
-    /// no such group.
+    /// no such group. Or the group commits nothing.
     ///
     /// # Cancellation
     /// Dropping the future is safe.
@@ -26,7 +32,25 @@ impl Node {
     /// # Ok(()) }
     /// ```
     pub async fn machine_version(&self, group: GroupId) -> Result<u32, ReplicaError> {
-        machine_calls::lowest_version(self.parts(), group).await
+        let lowest = machine_calls::lowest_version(self.parts(), group).await?;
+        if lowest > 0 {
+            self.require_version(group, lowest).await?;
+        }
+        Ok(lowest)
+    }
+
+    async fn require_version(&self, group: GroupId, version: u32) -> Result<(), ReplicaError> {
+        let elsewhere = || self.group(&self.metadata().groups().get(&group)?.name);
+        let handle = self.group_by_id(group).or_else(elsewhere);
+        let handle = handle.ok_or(Refusal::UnknownGroup(group))?;
+        let command = required_version::command(version);
+        match handle.opening(required_version::SESSION).propose(command).await {
+            Err(error @ ProposeError::OlderCluster { .. }) => {
+                tracing::warn!(%group, version, %error, "older state machines are not kept out");
+                Ok(())
+            }
+            proposed => proposed.map(drop).map_err(ReplicaError::NotRecorded),
+        }
     }
 
     /// Has every replica reject a committed command without calling its machine. **This cannot be undone.**

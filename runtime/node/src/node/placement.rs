@@ -111,8 +111,9 @@ impl Node {
         let name = name.into();
         let add = |registry: &Registry| {
             let request = Request { topic: 0, spread: &spread, count: 1 };
+            let cluster = metadata_calls::cluster(self.parts(), registry);
             let mut placed =
-                planner::place(&metadata_calls::cluster(self.parts(), registry), &[request])?;
+                planner::place(&cluster.without(&registry.nodes_without("")), &[request])?;
             Ok(LayoutCommand::AddGroup(name.clone(), spread.clone(), placed.remove(0)).into())
         };
         let (_, accepted) = metadata_calls::commit(self.parts(), add).await?;

@@ -77,7 +77,8 @@ impl TopicHandle {
             let candidates = tokio::select! {
                 biased;
                 _ = poll.tick() => {
-                    let before = std::mem::replace(&mut topic, self.topic_id());
+                    let before = topic;
+                    topic = self.topic_id(before);
                     if topic == before { continue } else { self.node.groups() }
                 }
                 event = events.recv() => match event {
@@ -99,8 +100,13 @@ impl TopicHandle {
         }
     }
 
-    fn topic_id(&self) -> Option<TopicId> {
-        self.find(&self.node.metadata()).ok().map(|topic| topic.id())
+    /// The topic that has the name now, if it fits. Warns if one did `before`.
+    fn topic_id(&self, before: Option<TopicId>) -> Option<TopicId> {
+        let found = self.find(&self.node.metadata()).map(|topic| topic.id());
+        if let (Err(error), Some(_)) = (&found, before) {
+            tracing::warn!(topic = %self.name, %error, "no duty begins until the topic fits again");
+        }
+        found.ok()
     }
 
     /// `None` unless `group` is a partition of `topic` that this node leads.

@@ -3,6 +3,7 @@
 //! Exit code 0: ok. 1: a promise was broken. 2: the run shows nothing, because a fault is not proven or
 //! the cluster or the scenario could not be had.
 
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, IsTerminal};
 use std::net::SocketAddr;
@@ -14,17 +15,19 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use polyraft_service::process::output::say;
+use polyraft::config_text::read_text_file;
+use polyraft_service::node_command::StopSignals;
+use polyraft_service::process::output::{complain, say};
 
 use super::client::admin_args::{NoCredentials, without_scheme};
 use super::error::CommandError;
 use super::error::chaos::ChaosCommandError;
-use super::serve::signals::StopSignals;
 use crate::access_token::{printable, read_word};
 use crate::chaos::chaos_report::ChaosReport;
 use crate::chaos::page::page;
 use crate::chaos::run::{Attachment, ChaosPlan, run as run_plan};
 use crate::chaos::scenario::Scenario;
+use crate::chaos::service::{CommandWorkload, ServicePlan, run_service};
 use crate::chaos::workload::Counts;
 
 /// Between two updates of the progress line.
@@ -53,12 +56,22 @@ struct RunArgs {
     /// Repeats the choice of victims, keys and calls.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// A node of a running cluster, by its admin interface and its etcd API; once per node.
+    /// A node of a running cluster, by its admin interface and its port for clients; once per node.
     #[arg(long, value_name = "ADMIN=CLIENT", value_parser = NoCredentials(addresses))]
     attach: Vec<(SocketAddr, SocketAddr)>,
     /// The file with the token that the running cluster's nodes require.
     #[arg(long, value_name = "FILE", requires = "attach")]
     token_file: Option<PathBuf>,
+    /// Start the nodes from this binary, which embeds polyraft. It needs a workload.
+    #[arg(long, value_name = "FILE", requires = "workload", conflicts_with = "attach")]
+    program: Option<PathBuf>,
+    /// A TOML file with tables to add to each node's file, such as the service's own.
+    #[arg(long, value_name = "FILE", requires = "workload", conflicts_with = "attach")]
+    tables: Option<PathBuf>,
+    /// A command to run instead of the built-in clients. It finds the nodes in CHAOS_CLIENTS, and works until its standard input
+    /// ends. Then it checks the service: exit code 0 is ok, 1 violated, and 2 invalid.
+    #[arg(last = true, value_name = "WORKLOAD")]
+    workload: Vec<OsString>,
 }
 
 fn addresses(text: &str) -> Result<(SocketAddr, SocketAddr), String> {
@@ -69,7 +82,7 @@ fn addresses(text: &str) -> Result<(SocketAddr, SocketAddr), String> {
 }
 
 pub(super) async fn run(args: ChaosArgs) -> Result<ExitCode, CommandError> {
-    let mut signals = StopSignals::new()?;
+    let mut signals = StopSignals::new().map_err(CommandError::Signals)?;
     let ChaosAction::Run(args) = args.action;
     // Dropping the run ends every process that it started.
     let report = tokio::select! {
@@ -87,22 +100,52 @@ async fn run_scenario(args: RunArgs) -> Result<ChaosReport, ChaosCommandError> {
         usable(dir, fs::create_dir_all(dir))?;
     }
     let token = args.token_file.as_deref().map(read_token).transpose()?;
-    let attached =
-        (!args.attach.is_empty()).then_some(Attachment { addresses: args.attach, token });
-    let bar = progress_bar(&scenario);
+    let addresses = args.attach.clone();
+    let attached = (!addresses.is_empty()).then_some(Attachment { addresses, token });
     let plan = ChaosPlan { scenario, seed: args.seed, logs: args.out.clone(), attached };
-    let mut watcher = None;
+    let report = match args.workload.split_first() {
+        None => with_own_clients(plan).await?,
+        Some((program, arguments)) => {
+            let workload = CommandWorkload::new(program, arguments.to_vec());
+            let workload =
+                args.out.iter().fold(workload, |it, dir| it.log(dir.join("workload.log")));
+            run_service(service_plan(plan, &args)?, workload).await?
+        }
+    };
+    if let Some(dir) = &args.out {
+        save(&report, dir)?;
+    }
+    Ok(report)
+}
+
+async fn with_own_clients(plan: ChaosPlan) -> Result<ChaosReport, ChaosCommandError> {
+    let (bar, mut watcher) = (progress_bar(&plan.scenario), None);
     let report =
         run_plan(plan, |counts| watcher = Some(tokio::spawn(show(bar.clone(), counts)))).await;
     if let Some(watcher) = watcher {
         watcher.abort();
     }
     bar.finish_and_clear();
-    let report = report?;
-    if let Some(dir) = &args.out {
-        save(&report, dir)?;
+    Ok(report?)
+}
+
+fn service_plan(plan: ChaosPlan, args: &RunArgs) -> Result<ServicePlan, ChaosCommandError> {
+    if io::stderr().is_terminal() {
+        let duration = humantime::format_duration(plan.scenario.duration);
+        complain(&format!(
+            "{}: the faults last {duration}, from the workload's first writes",
+            plan.scenario.name
+        ));
     }
-    Ok(report)
+    let mut plan = ServicePlan::new(plan);
+    if let Some(path) = &args.program {
+        usable(path, fs::metadata(path))?;
+        plan = plan.program(path);
+    }
+    if let Some(path) = &args.tables {
+        plan = plan.tables(usable(path, read_text_file(path))?);
+    }
+    Ok(plan)
 }
 
 fn usable<T>(path: &Path, result: io::Result<T>) -> Result<T, ChaosCommandError> {

@@ -15,7 +15,8 @@ mod topics;
 
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser, Subcommand, ValueEnum};
+use clap::{CommandFactory, Parser, Subcommand};
+pub use polyraft_service::process::entry::LogFormat;
 
 use self::cluster::{groups, keyspace, status};
 use self::serve::{certs, dev, node};
@@ -33,16 +34,6 @@ pub struct Cli {
     /// What to do.
     #[command(subcommand)]
     pub command: Command,
-}
-
-/// Ways to write the log.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
-pub enum LogFormat {
-    /// A line for people.
-    #[default]
-    Text,
-    /// A JSON object per line.
-    Json,
 }
 
 /// The subcommands.

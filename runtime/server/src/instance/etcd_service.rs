@@ -41,7 +41,8 @@ impl EtcdService {
     ) -> Result<Self, InstanceError> {
         let port = |what, address, urls| {
             let urls = client_urls(urls)?;
-            listen(what, address).map(|(socket, address)| Port { address, socket, urls })
+            let (socket, address) = listen(what, address)?;
+            Ok::<_, InstanceError>(Port { address, socket, urls })
         };
         let client = port("etcd API", settings.client_listen, &settings.client_urls)?;
         let mut endpoints = Vec::new();

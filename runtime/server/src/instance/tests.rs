@@ -2,22 +2,23 @@
 //! Method: one real node with a keyspace and a group of a toy service, before and after a restart.
 
 use std::path::Path;
+use std::time::Duration;
 
 use bytes::Bytes;
 use metrics_exporter_prometheus::PrometheusBuilder;
 use polyraft::certificates::{CertificateAuthority, Validity};
 use polyraft::{
-    ApplyContext, ApplyError, ClusterConfig, GroupId, NodeId, Obstacle, Profile, Response, State,
-    StateMachine, TlsPaths, TopicSpec,
+    ApplyContext, ApplyError, ClusterConfig, GroupId, GroupSpec, NodeId, Obstacle, Profile,
+    Response, State, StateMachine, TlsPaths, TopicSpec,
 };
 use polyraft_api::admin_client::{self, Authorized};
 use polyraft_api::messages::etcdserverpb::PutRequest;
 use polyraft_api::messages::etcdserverpb::kv_client::KvClient;
 use polyraft_service::cluster::cluster_report::ClusterRemoval;
 use polyraft_service::cluster::cluster_view::ClusterView;
-use polyraft_service::host::Machines;
+use polyraft_service::host::{Host, Machines};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::net::{TcpListener, TcpStream};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
@@ -106,8 +107,12 @@ async fn start(dir: &Path) -> (Instance, SocketAddr) {
     settings.admin_access.destroy_token_file = Some(token.path().into());
     let metrics = PrometheusBuilder::new().build_recorder().handle();
     let (socket, address) = listen("toy", any).unwrap();
-    let started =
-        Instance::start_with(config, settings, metrics, None, None, vec![Box::new(Toy(socket))]);
+    let started = Instance::start_with(
+        config,
+        settings,
+        Process::new(metrics, None, None),
+        vec![Box::new(Toy(socket))],
+    );
     (started.await.unwrap(), address)
 }
 

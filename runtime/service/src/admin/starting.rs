@@ -1,10 +1,11 @@
-//! Starting: the admin port answers while its node waits for a cluster or checks its stores, which can take minutes.
+//! Starting: a port answers while its node waits for a cluster or checks its stores, which can take minutes.
 //!
 //! Promise: every answer is 503, so no probe passes early. Requests during a short start wait for the real routes.
 
 use std::future::pending;
 use std::io;
 use std::os::fd::AsFd;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -13,6 +14,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 use crate::listener::Listener;
+use crate::listener::client_tls::ClientTls;
 use crate::process::descriptors;
 
 /// The name by which log filters know this module.
@@ -26,23 +28,37 @@ const REASON: &str = "this node is still starting: its log says what it waits fo
 /// # Cancellation
 /// Dropping the future drops `start`.
 pub async fn refuse_during<T>(socket: &TcpListener, start: impl Future<Output = T>) -> T {
-    // A task of its own, since the check of the stores blocks this one.
-    let mut refusing = JoinSet::new();
-    match duplicate(socket) {
-        Ok(socket) => drop(refusing.spawn(refuse(socket))),
-        Err(error) => {
-            tracing::warn!(target: LOG_TARGET, %error, "the admin port is silent until the start ends")
-        }
-    }
+    let mut refusing = refuse_later(socket, "admin", None);
     let started = start.await;
     refusing.shutdown().await;
     started
 }
 
-async fn refuse(socket: TcpListener) {
+/// Refuses each request on `socket`, from 5 s on and until the result is dropped. `api` names the port.
+pub(crate) fn refuse_later(
+    socket: &TcpListener,
+    api: &'static str,
+    tls: Option<Arc<ClientTls>>,
+) -> JoinSet<()> {
+    // A task of its own, since the check of the stores blocks the caller's.
+    let mut refusing = JoinSet::new();
+    match duplicate(socket) {
+        Ok(socket) => {
+            let places =
+                if api == "admin" { descriptors::for_admin() } else { descriptors::for_clients() };
+            refusing.spawn(refuse(Listener::new(socket, api, places).secured(tls)));
+        }
+        Err(error) => {
+            tracing::warn!(target: LOG_TARGET, api, %error, "a port is silent until the start ends")
+        }
+    }
+    refusing
+}
+
+async fn refuse(listener: Listener) {
     tokio::time::sleep(SHORT_START).await;
     let routes = Router::new().fallback(async || (StatusCode::SERVICE_UNAVAILABLE, REASON));
-    Listener::new(socket, "admin", descriptors::for_admin()).serve(routes, pending()).await;
+    listener.serve(routes, pending()).await;
 }
 
 fn duplicate(socket: &TcpListener) -> io::Result<TcpListener> {

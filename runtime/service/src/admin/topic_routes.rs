@@ -193,9 +193,11 @@ fn find<'a>(registry: &'a Registry, name: &str, epoch: Option<u64>) -> Result<&'
     registry.topic_at(topic.id(), epoch.unwrap_or(topic.epoch())).map_err(conflict)
 }
 
-/// Refuses a kind without a service: its groups would be keyspaces until a later version has one.
+/// Refuses a kind without a service. The default is `keyspace`, or the only kind of a program that has no keyspaces.
 fn served(kinds: &Kinds, kind: Option<String>) -> Result<String, Answer> {
-    let (kind, known) = (kind.unwrap_or_else(|| KEYSPACE.to_owned()), kinds.all());
+    let known = kinds.all();
+    let default = if let [only] = known[..] { only } else { KEYSPACE };
+    let kind = kind.unwrap_or_else(|| default.to_owned());
     match known.contains(&kind.as_str()) {
         true => Ok(kind),
         false => Err(conflict(format!("kind {kind:?} has no service; this server has {known:?}"))),

@@ -76,6 +76,9 @@ pub struct HealthView {
     /// The partitions that their topics lack, each as `TOPIC/INDEX`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lost: Vec<String>,
+    /// The groups whose replicas differ without a majority, by title.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub disputed: Vec<String>,
 }
 
 /// Whether and how one node runs.
@@ -185,6 +188,12 @@ pub fn out_of_service(node: &Node) -> Option<String> {
         Some(why) => Some(format!("node {id} is fenced: {why}")),
         None => node.is_removed().then(|| format!("the cluster has removed node {id}")),
     }
+}
+
+fn disputed(health: &ClusterHealth) -> Vec<String> {
+    let Some(registry) = &health.registry else { return Vec::new() };
+    let groups = health.groups.keys().filter(|group| registry.is_disputed(**group));
+    groups.map(|group| registry.title(*group)).collect()
 }
 
 /// Whether the node that made `health` has yet to join the other nodes that it knows of.
@@ -326,6 +335,7 @@ impl HealthView {
             registry: keyspaces.remove(&REGISTRY_GROUP.get()),
             keyspaces,
             lost: health.lost_partitions(),
+            disputed: disputed(health),
             deleting: deleted.map(|(id, record)| (id.get(), holders(record))).collect(),
             ..own
         }
@@ -433,7 +443,7 @@ impl HealthView {
         lost.chain(troubled.into_iter().map(sentence)).collect()
     }
 
-    /// Lines on the faulty links and disks of running nodes; empty if there are none.
+    /// Lines on the faulty links and disks of running nodes, and on replicas that differ; empty if there are none.
     pub fn node_troubles(&self) -> String {
         let links = self.faulty_links.iter();
         let mut text = wording::lines(links.map(|(a, b)| format!("between nodes {a} and {b}")));
@@ -443,6 +453,10 @@ impl HealthView {
         text += &self.unheard_line();
         if !self.stalled.is_empty() {
             text += &format!("a disk is stalled or full on {}\n", wording::nodes(&self.stalled));
+        }
+        if !self.disputed.is_empty() {
+            text += "replicas differ, and no majority agrees: see `polyraft cluster compare`\n";
+            text += &wording::lines(self.disputed.iter().cloned());
         }
         text
     }

@@ -57,7 +57,7 @@ pub struct GroupState {
     /// Why they cannot, with or without a leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outage: Option<String>,
-    /// Whether a replica has damage that fails reads, as of this node's last survey.
+    /// Whether a replica has damage that fails reads, as of this node's last survey; or replicas differ without a majority.
     #[serde(default)]
     pub is_damaged: bool,
     /// Whether its leader reports a voter that is not in sync, the last survey has found one bypassed, or it has fewer than
@@ -153,7 +153,8 @@ impl GroupState {
             is_refusing_writes: led.is_some()
                 && outage.as_ref().is_some_and(|it| !it.lacks_leader()),
             outage: outage.as_ref().map(Outage::to_string),
-            is_damaged: surveyed.is_some_and(|it| !it.damaged.is_empty()),
+            is_damaged: surveyed.is_some_and(|it| !it.damaged.is_empty())
+                || registry.is_disputed(group),
             is_under_replicated: led
                 .as_ref()
                 .is_some_and(|led| led.is_under_replicated() || led.voters().any(is_bypassed))

@@ -55,7 +55,12 @@ pub fn install() -> Result<PrometheusHandle, BuildError> {
     Ok(handle)
 }
 
-fn builder() -> Result<PrometheusBuilder, BuildError> {
+/// A builder with the buckets that the dashboards and alerts need, for a program that makes its own recorder. They follow the end of
+/// a histogram's name: `_seconds`, `_bytes`, or else a count.
+///
+/// # Errors
+/// None with these buckets; the builder's own calls have the result.
+pub fn builder() -> Result<PrometheusBuilder, BuildError> {
     PrometheusBuilder::new()
         .set_buckets_for_metric(Matcher::Suffix("_seconds".to_owned()), &SECONDS_BUCKETS)?
         .set_buckets_for_metric(Matcher::Suffix("_bytes".to_owned()), &BYTES_BUCKETS)?

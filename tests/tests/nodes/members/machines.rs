@@ -255,8 +255,11 @@ fn the_lowest_version_counts_every_replica_and_those_to_come() {
         let cluster = without_registry(3, options(|node| Versioned(10 - node as u32))).await;
         let api = &cluster.node(1).api;
         assert_eq!(api.machine_version(GROUP).await, Ok(7));
-        let group = add_group(&cluster, &[2]).await;
-        assert_eq!(api.machine_version(group).await, Ok(8));
+        let alone = add_group(&cluster, &[2]).await;
+        assert_eq!(api.machine_version(alone).await, Ok(8));
+        // Another group: that one would keep node 3 out from now on.
+        let group = api.add_group("moved", [NodeId::new(2)]).await.expect("a new name");
+        wait_until("its replica", DEADLINE, || voters(cluster.node(2), group) == [2]).await;
         cluster.isolate(3, true);
         let moved = Command::MoveGroup { group, placement: on(&[2, 3]) };
         tell(cluster.node(1), moved).await.expect("it is known");

@@ -52,7 +52,7 @@ fn filled(
     count: usize,
 ) -> Result<Cluster<'_>, PlacementError> {
     let mut cluster =
-        Cluster { nodes: (1..=100).map(|id| node(id, zones)).collect(), groups: vec![] };
+        Cluster { nodes: (1..=100).map(|id| node(id, zones)).collect(), ..Cluster::default() };
     let requests: Vec<_> =
         (1..=topics as u128).map(|topic| Request { topic, spread, count }).collect();
     let start = Instant::now();

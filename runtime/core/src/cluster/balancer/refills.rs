@@ -53,12 +53,13 @@ pub fn after_removal(
     refill(registry, &cluster, (&there, targets), |_, node| node == leaving)
 }
 
-/// The nodes of a group that is restored with this `spread`, and keeps the nodes `kept`.
+/// The nodes of a group that is restored with this `spread`. It keeps the nodes `kept`, and gets none of `unfit`.
 pub fn for_restore(
     registry: &Registry,
     usages: &Usages,
     (topic, spread): (u128, &Spread),
     kept: Assignment,
+    unfit: &BTreeSet<NodeId>,
 ) -> Assignment {
     let mut cluster = cluster(registry, usages);
     // The backup may be of a cluster with other datacentres.
@@ -68,6 +69,7 @@ pub fn for_restore(
     spread.leader_in.take_if(|name| !is_known(name));
     // The only id that none of the others has.
     let id = REGISTRY_GROUP;
+    cluster.unfit.insert(id, unfit - &kept.nodes());
     cluster.groups.push(PlanGroup {
         id,
         topic,
@@ -140,8 +142,8 @@ pub(super) fn on_every_node(
             cluster.nodes.len() > REPLICAS_MAX || it.assignment.nodes().iter().all(is_known)
         })
         .map(|it| PlanGroup { spread: Some(&spread), ..it });
-    let mut moves =
-        planner::meet_rules(&Cluster { nodes: cluster.nodes.clone(), groups: groups.collect() });
+    let (nodes, unfit) = (cluster.nodes.clone(), cluster.unfit.clone());
+    let mut moves = planner::meet_rules(&Cluster { nodes, groups: groups.collect(), unfit });
     moves.retain(|it| it.to.voters != it.from.voters && it.to.voters.len() == usize::from(voters));
     for Move { from, to, .. } in &mut moves {
         let spare = (&from.nodes() - &to.voters).into_iter();

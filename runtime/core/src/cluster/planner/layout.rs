@@ -2,7 +2,7 @@
 //!
 //! Promise: a replica that leaves frees no room for another, since its move may never run.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::rule::Rule;
 use super::tally::Tally;
@@ -66,6 +66,8 @@ pub struct Group<'a> {
     pub rule: Option<usize>,
     /// `None` for a new group.
     pub before: Option<&'a Assignment>,
+    /// See [`Cluster::unfit`].
+    pub unfit: Option<&'a BTreeSet<NodeId>>,
     pub bytes: u64,
     pub load: u64,
     pub is_frozen: bool,
@@ -104,7 +106,10 @@ impl<'a> Layout<'a> {
         let (rules, spreads) = Default::default();
         let mut layout =
             Self { nodes, groups, rules, topics, totals, counts, measure, spreads, datacenters };
-        cluster.groups.iter().for_each(|group| layout.add_existing(group, &ids));
+        for (index, group) in cluster.groups.iter().enumerate() {
+            layout.add_existing(group, &ids);
+            layout.groups[index].unfit = cluster.unfit.get(&group.id);
+        }
         layout
     }
 
@@ -187,6 +192,7 @@ impl<'a> Layout<'a> {
                     && self.keeps_spread(group, [from, to], 0)
                     && group.members.contains(from)
                     && self.nodes[to].takes(group.bytes)
+                    && group.may_go_to(&self.nodes[to])
                     && !self.would_depend_on_impaired(group, [from, to])
             }
             Resource::Leaders => {
@@ -329,6 +335,10 @@ impl Node {
 }
 
 impl Group<'_> {
+    pub fn may_go_to(&self, node: &Node) -> bool {
+        self.unfit.is_none_or(|unfit| !unfit.contains(&node.id))
+    }
+
     pub fn is_pinned_to(&self, node: usize) -> bool {
         self.is_leader_pinned && self.leader == Some(node)
     }

@@ -19,7 +19,7 @@ pub fn select(
     let seed = (seed as u64).wrapping_mul(STEP);
     let mut candidates = Vec::with_capacity(layout.nodes.len());
     for (node, state) in layout.nodes.iter().enumerate() {
-        let Some(tier) = tier(node, state) else { continue };
+        let Some(tier) = tier(node, state).filter(|_| group.may_go_to(state)) else { continue };
         let is_member = group.members.contains(node);
         let may_vote = !is_member || state.is_up() || group.members.voters.contains(&node);
         let rank = rank(layout, group.topic, node, seed);

@@ -391,6 +391,7 @@ pub(crate) fn refusal_to_proto(refusal: Refusal) -> proto::Refusal {
         Refusal::NotJoined(node) => (Kind::NotJoined, node, no_group),
         Refusal::BelowMinimum(group) => (Kind::BelowMinimum, none, group),
         Refusal::TooManySkips(group) => (Kind::TooManySkips, none, group),
+        Refusal::NoMachine(node) => (Kind::NoMachine, node, no_group),
         Refusal::OtherTopic => (Kind::OtherTopic, none, no_group),
     };
     proto::Refusal { kind: kind.into(), node: node.get(), group: group.get() }
@@ -435,6 +436,7 @@ pub(crate) fn refusal_from_proto(raw: proto::Refusal) -> Result<Refusal, CodecEr
         Ok(Kind::NotJoined) => Refusal::NotJoined(node),
         Ok(Kind::BelowMinimum) => Refusal::BelowMinimum(group),
         Ok(Kind::TooManySkips) => Refusal::TooManySkips(group),
+        Ok(Kind::NoMachine) => Refusal::NoMachine(node),
         Ok(Kind::OtherTopic) => Refusal::OtherTopic,
         Ok(Kind::Unspecified) | Err(_) => {
             return Err(CodecError::Unknown { field: "refusal", value: raw.kind });

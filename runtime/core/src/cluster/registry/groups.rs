@@ -239,6 +239,7 @@ impl Registry {
             is_settled: true,
             generation: self.revision + 1,
         };
+        self.check_machines("", self.nodes_of(&record))?;
         // Nodes that have not joined yet get their replica later, as a snapshot.
         if !self.nodes_of(&record).iter().any(|node| self.nodes[node].data != 0) {
             return Err(Refusal::NoNodes(group));
@@ -275,6 +276,7 @@ impl Registry {
         self.find(group)?;
         self.check(group, &placement)?;
         let moved = || GroupRecord { placement: placement.clone(), ..self.groups[&group].clone() };
+        self.check_fit(group, self.nodes_of(&moved()))?;
         if let Some((topic, _)) = self.partition_of(group)
             && self.nodes_of(&moved()).len() < topic.min_in_sync().into()
         {

@@ -43,6 +43,8 @@ pub(crate) struct Layout {
     /// Of a group on named nodes, once a removal or a restore has left it with fewer; else 0.
     pub(crate) voters_asked: u8,
     pub(crate) open_restore: Option<Box<OpenRestore>>,
+    /// Whether its replicas differ, and no majority agrees.
+    pub(crate) is_disputed: bool,
 }
 
 /// What a node's configuration says about its share of the replicas.
@@ -52,6 +54,8 @@ pub struct NodeProfile {
     pub labels: NodeLabels,
     /// Most replicas that the planner gives it.
     pub replicas_max: u64,
+    /// The version of its state machine for each kind; `""` stands for groups without a topic. Empty: it takes every group.
+    pub machines: BTreeMap<String, u32>,
 }
 
 /// A change of layouts.
@@ -81,6 +85,8 @@ pub enum LayoutCommand {
     EndRestore(BTreeSet<GroupId>),
     /// These groups are about to be replaced, and no longer count as restored from any backup. Likewise.
     ForgetRestore(BTreeSet<GroupId>),
+    /// A comparison has found whether a group's replicas differ without a majority. Needs cluster version 14.
+    SetDisputed(GroupId, bool),
 }
 
 /// A checked removal of a node.
@@ -135,6 +141,11 @@ impl Registry {
     /// Whether a caller has chosen a group's preferred leader, rather than the balancer.
     pub fn is_leader_pinned(&self, group: GroupId) -> bool {
         self.layouts.get(&group).is_some_and(|layout| layout.is_leader_pinned)
+    }
+
+    /// Whether the last comparison of a group has found replicas that differ, and no majority that agrees.
+    pub fn is_disputed(&self, group: GroupId) -> bool {
+        self.layouts.get(&group).is_some_and(|layout| layout.is_disputed)
     }
 
     /// Whether the balancer is paused.
@@ -202,6 +213,7 @@ impl Registry {
             LayoutCommand::AddGroup(name, spread, assignment) => {
                 self.check_new_name(&name)?;
                 self.check_assignment(&assignment)?;
+                self.check_machines("", assignment.nodes())?;
                 let layout = Layout { rule: Rule::Own(Box::new(spread)), ..Layout::default() };
                 return Ok(Some(self.create_assigned(name, &assignment, layout)));
             }
@@ -226,6 +238,10 @@ impl Registry {
             LayoutCommand::Resume => (self.is_paused, self.replan) = (false, self.revision + 1),
             LayoutCommand::EndRestore(groups) => self.end_restore(groups),
             LayoutCommand::ForgetRestore(groups) => self.forget_restore(groups),
+            LayoutCommand::SetDisputed(group, is_disputed) => {
+                self.find(group)?;
+                self.change_layout(group, |layout| layout.is_disputed = is_disputed);
+            }
             LayoutCommand::Pause => self.is_paused = true,
             LayoutCommand::Cancel => {
                 self.is_paused = true;

@@ -3,6 +3,8 @@
 //! The caller's node finds these on a confirmed registry. A command that fails the same checks in the log is only refused as
 //! outdated, and its caller checks again. So these errors need no encoding.
 
+use std::collections::BTreeSet;
+
 use super::{Refusal, RegistryError};
 use crate::cluster::placement::PlacementError;
 use crate::cluster::topic::{BATCH_PARTITIONS_MAX, TopicId};
@@ -110,6 +112,17 @@ pub enum MetadataError {
         /// What the topic has.
         value: String,
     },
+    /// The replicas cannot be placed on the nodes that have the topic's kind. A retry helps once more nodes have it.
+    #[error("the programs on nodes {} have no state machine for kind {kind:?}", listed(.nodes))]
+    #[non_exhaustive]
+    NoMachine {
+        /// The topic's kind.
+        kind: String,
+        /// The nodes that lack it.
+        nodes: BTreeSet<NodeId>,
+        /// Why the others do not suffice.
+        source: PlacementError,
+    },
     /// The preferred leader has no vote.
     #[error("node {node} cannot lead group {group}: it is not one of its voters")]
     NotAVoter {
@@ -118,6 +131,10 @@ pub enum MetadataError {
         /// The node.
         node: NodeId,
     },
+}
+
+fn listed(nodes: &BTreeSet<NodeId>) -> String {
+    Vec::from_iter(nodes.iter().map(NodeId::to_string)).join(",")
 }
 
 impl From<Refusal> for MetadataError {

@@ -105,6 +105,11 @@ pub enum Refusal {
         "this needs a later cluster version, and node {0} sets cluster.hold_version: raise the version first"
     )]
     VersionHeld(NodeId),
+    /// The node's program cannot run a replica of the group.
+    #[error(
+        "the program on node {0} has no state machine for this kind of group, or an older one than the group's nodes"
+    )]
+    NoMachine(NodeId),
 }
 
 /// How messages call a group.

@@ -38,7 +38,7 @@ pub struct Restoration {
 pub struct RestoreNodes {
     /// Those that have joined and answer.
     pub running: BTreeSet<NodeId>,
-    /// Those of them whose disks should get no further replica.
+    /// Those of them that should get no further replica, because of their disks or their programs.
     pub full: BTreeSet<NodeId>,
 }
 
@@ -85,6 +85,7 @@ impl Restoration {
             seed: none,
             first_new_learner: none,
             open_restore: None,
+            is_disputed: false,
             ..registry.layout(group)
         };
         Self { placement: record.placement.clone(), layout, ..self }
@@ -238,6 +239,8 @@ impl Restoration {
 
     /// A topic that exists keeps its configuration. A new one keeps its number of voters, but takes writes on a single node.
     fn fit_topic(&mut self, registry: &Registry) {
+        let voters =
+            self.topic.as_ref().and_then(|it| Some(registry.voters_of(it, it.config.voters_max?)));
         let Some(Topic { id, config, .. }) = &mut self.topic else { return };
         if let Some(known) = registry.topic_by_id(*id) {
             // The restore of one partition must not shorten a time limit of the others.
@@ -255,8 +258,8 @@ impl Restoration {
         }
         config.settings.extend(self.settings.clone());
         config.restrict_to(registry.version());
-        if let Some(limit) = config.voters_max {
-            config.resize(registry.voters_up_to(limit));
+        if let Some(voters) = voters.filter(|_| config.voters_max.is_some()) {
+            config.resize(voters);
         }
         if config.spread.voters > 1
             && registry.nodes.values().filter(|it| it.is_member()).count() == 1

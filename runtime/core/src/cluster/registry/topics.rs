@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use super::{
     Command, Layout, MetadataError, OpenChange, Placement, Refusal, Registry, Rule, codec,
 };
-use crate::cluster::placement::{Assignment, Spread, is_plain_name};
+use crate::cluster::placement::{Assignment, PlacementError, Spread, is_plain_name};
 use crate::cluster::planner::{self, Cluster, Request};
 use crate::cluster::topic::{
     BATCH_PARTITIONS_MAX, KIND_BYTES_MAX, METADATA_BYTES_MAX, PartitionName, PartitionSpec,
@@ -236,6 +236,9 @@ impl Registry {
         drafts: &[TopicDraft],
         cluster: &Cluster<'_>,
     ) -> Result<Vec<TopicUpdate>, MetadataError> {
+        let kinds = BTreeSet::from_iter(drafts.iter().map(|draft| draft.topic.kind.as_str()));
+        let unfit = kinds.iter().flat_map(|kind| self.nodes_without(kind)).collect();
+        let cluster = &*cluster.without(&unfit);
         let drafts = &self.sized(drafts, cluster);
         self.check_topics(drafts.iter().map(|draft| &draft.topic))?;
         let mut requests = Vec::new();
@@ -248,7 +251,8 @@ impl Registry {
                 requests.push(Request { topic: topic.id.get(), spread, count });
             }
         }
-        let mut placed = planner::place(cluster, &requests)?.into_iter();
+        let placed = planner::place(cluster, &requests);
+        let mut placed = placed.map_err(|error| self.explained(error, &kinds))?.into_iter();
         let mut assign = |partition: &PartitionSpec| match &partition.nodes {
             Some(nodes) => (Assignment::on(nodes), true),
             None => (placed.next().unwrap_or_default(), false),
@@ -264,14 +268,26 @@ impl Registry {
         check_size("the batch", bytes, COMMAND_BYTES_MAX).map(|()| updates)
     }
 
+    /// Adds to an error of the planner that some nodes were left out.
+    fn explained(&self, source: PlacementError, kinds: &BTreeSet<&str>) -> MetadataError {
+        let mut lacking = kinds.iter().map(|kind| (kind, self.nodes_without(kind)));
+        match lacking.find(|(_, nodes)| !nodes.is_empty()) {
+            Some((kind, nodes)) => {
+                MetadataError::NoMachine { kind: (*kind).to_owned(), nodes, source }
+            }
+            None => source.into(),
+        }
+    }
+
     /// A new topic with [`TopicConfig::voters_max`] begins on the nodes that can take it. It asks for the others once it exists.
     fn sized(&self, drafts: &[TopicDraft], cluster: &Cluster<'_>) -> Vec<TopicDraft> {
         let usable = std::cell::LazyCell::new(|| planner::usable_nodes(cluster));
         let mut drafts = drafts.to_vec();
-        for Topic { epoch, config, .. } in drafts.iter_mut().map(|draft| &mut draft.topic) {
-            config.restrict_to(self.version());
-            if let Some(limit) = config.voters_max.filter(|_| *epoch == 0) {
-                config.resize(usize::from(self.voters_up_to(limit)).min(*usable) as u8);
+        for topic in drafts.iter_mut().map(|draft| &mut draft.topic) {
+            topic.config.restrict_to(self.version());
+            if let Some(limit) = topic.config.voters_max.filter(|_| topic.epoch == 0) {
+                let voters = usize::from(self.voters_of(topic, limit)).min(*usable);
+                topic.config.resize(voters as u8);
             }
         }
         drafts
@@ -339,6 +355,8 @@ impl Registry {
                 return Err(Refusal::Outdated);
             }
             added.iter().try_for_each(|(assignment, _)| self.check_assignment(assignment))?;
+            let nodes = added.iter().flat_map(|(assignment, _)| assignment.nodes());
+            self.check_machines(&topic.kind, nodes.collect())?;
         }
         Ok(())
     }

@@ -3,11 +3,13 @@
 //! Promise: only a caller, a removal or a change of labels lowers a count. A node that is down, drained, full or without its disk
 //! still counts.
 
-use super::Registry;
+use std::collections::BTreeSet;
+
+use super::{REPLICAS_MAX, Registry};
 use crate::cluster::cluster_version::WITH_MOMENTS;
 use crate::cluster::placement::{NodeLabels, voters_for};
 use crate::cluster::topic::{Topic, TopicConfig};
-use crate::ids::GroupId;
+use crate::ids::{GroupId, NodeId};
 
 impl TopicConfig {
     /// Gives it this many voters, or as few more as its other rules need.
@@ -43,7 +45,24 @@ impl Registry {
 
     /// The voters, up to `limit`, that suit the members and their failure domains.
     pub(crate) fn voters_up_to(&self, limit: u8) -> u8 {
-        let members = self.nodes.iter().filter(|(_, node)| node.is_member());
+        self.voters_without(&BTreeSet::new(), limit)
+    }
+
+    /// The same among the members that can run a topic. One that has a replica counts whatever it runs now.
+    pub(super) fn voters_of(&self, topic: &Topic, limit: u8) -> u8 {
+        let mut unfit = self.nodes_without(&topic.kind);
+        if !unfit.is_empty() {
+            let groups = (0..topic.partitions).filter_map(|index| self.partition(topic, index));
+            for replica in groups.flat_map(|group| self.groups[&group].replicas.values()) {
+                unfit.remove(&replica.node);
+            }
+        }
+        self.voters_without(&unfit, limit)
+    }
+
+    fn voters_without(&self, unfit: &BTreeSet<NodeId>, limit: u8) -> u8 {
+        let members =
+            self.nodes.iter().filter(|(id, node)| node.is_member() && !unfit.contains(id));
         let labels: Vec<&NodeLabels> = members.filter_map(|(id, _)| self.labels(*id)).collect();
         voters_for(&labels, limit.into()) as u8
     }
@@ -53,9 +72,9 @@ impl Registry {
         if self.raised_to < WITH_MOMENTS {
             return;
         }
-        let by_limit = [0, 1, 2, 3, 4, 5, 6, 7].map(|limit| self.voters_up_to(limit));
         let fitted = self.topics.values().filter_map(|topic| {
-            let voters = *by_limit.get(usize::from(topic.config.voters_max?))?;
+            let limit = topic.config.voters_max.filter(|it| usize::from(*it) <= REPLICAS_MAX)?;
+            let voters = self.voters_of(topic, limit);
             let mut new = (voters != topic.config.spread.voters).then(|| topic.clone())?;
             new.config.resize(voters);
             (new != *topic).then_some(Topic { epoch: self.revision + 1, ..new })

@@ -15,11 +15,10 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use polyraft::{ClusterConfig, GroupId, GroupSpec, NodeConfig, NodeId, Profile, TlsPaths};
 use polyraft_etcd::DEFAULT_KEYSPACE;
 use polyraft_kafka::KafkaSettings;
+use polyraft_service::node_command::{ChaosArgs, StopSignals};
 use polyraft_service::otlp::Otlp;
 use polyraft_service::process::output::{complain, say};
 
-use super::chaos_args::ChaosArgs;
-use super::signals::StopSignals;
 use crate::access_token::AccessToken;
 use crate::commands::dev_data::{DEV_CLUSTER, DevData, DevShape};
 use crate::commands::error::CommandError;
@@ -85,7 +84,7 @@ impl Ports {
 }
 
 pub(crate) async fn run(args: DevArgs) -> Result<(), CommandError> {
-    let mut signals = StopSignals::new()?;
+    let mut signals = StopSignals::new().map_err(CommandError::Signals)?;
     let mut ports = ports(args.nodes, args.client_port, args.kafka_port)?;
     ports.iter().try_for_each(Ports::check_free)?;
     let token = args.chaos.token()?;

@@ -86,6 +86,7 @@ pub(super) fn layout_to_proto(layout: &Layout) -> Option<proto::Layout> {
         source: layout.source,
         seed: layout.seed.get(),
         voters_asked: layout.voters_asked.into(),
+        is_disputed: layout.is_disputed,
         open_restore: layout.open_restore.as_ref().map(|it| proto::OpenRestore {
             earlier_voters: raw_nodes(&it.earlier_voters),
             earlier_quorum: it.earlier_quorum.into(),
@@ -107,6 +108,7 @@ pub(super) fn layout_from_proto(raw: proto::Layout) -> Result<Layout, CodecError
         source: raw.source,
         seed: ReplicaId::new(raw.seed),
         voters_asked: count(raw.voters_asked)?,
+        is_disputed: raw.is_disputed,
         open_restore: raw.open_restore.map(open_restore_from_proto).transpose()?.map(Box::new),
     })
 }
@@ -120,12 +122,16 @@ fn open_restore_from_proto(raw: proto::OpenRestore) -> Result<OpenRestore, Codec
 
 pub(super) fn profile_to_proto(profile: &NodeProfile) -> proto::Profile {
     let NodeLabels { region, datacenter, zone, rack, weight } = profile.labels.clone();
-    proto::Profile { region, datacenter, zone, rack, weight, replicas_max: profile.replicas_max }
+    let (kinds, machine_versions) = profile.machines.clone().into_iter().unzip();
+    let replicas_max = profile.replicas_max;
+    proto::Profile { region, datacenter, zone, rack, weight, replicas_max, kinds, machine_versions }
 }
 
 pub(super) fn profile_from_proto(raw: proto::Profile) -> NodeProfile {
-    let proto::Profile { region, datacenter, zone, rack, weight, replicas_max } = raw;
-    NodeProfile { labels: NodeLabels { region, datacenter, zone, rack, weight }, replicas_max }
+    let proto::Profile { region, datacenter, zone, rack, weight, replicas_max, .. } = raw;
+    let labels = NodeLabels { region, datacenter, zone, rack, weight };
+    let machines = raw.kinds.into_iter().zip(raw.machine_versions).collect();
+    NodeProfile { labels, replicas_max, machines }
 }
 
 pub(super) fn topic_id_to_proto(id: TopicId) -> Bytes {
@@ -258,6 +264,10 @@ pub(super) fn command_to_proto(command: &LayoutCommand) -> proto::ChangeLayout {
             raw.groups = groups.iter().map(|group| group.get()).collect();
             Kind::ForgetRestore
         }
+        LayoutCommand::SetDisputed(group, is_disputed) => {
+            raw.group = group.get();
+            if *is_disputed { Kind::Dispute } else { Kind::EndDispute }
+        }
         LayoutCommand::Resume => Kind::Resume,
         LayoutCommand::Pause => Kind::Pause,
         LayoutCommand::Cancel => Kind::Cancel,
@@ -288,6 +298,8 @@ pub(super) fn command_from_proto(raw: proto::ChangeLayout) -> Result<LayoutComma
         }
         Kind::EndRestore => LayoutCommand::EndRestore(groups?),
         Kind::ForgetRestore => LayoutCommand::ForgetRestore(groups?),
+        Kind::Dispute => LayoutCommand::SetDisputed(group?, true),
+        Kind::EndDispute => LayoutCommand::SetDisputed(group?, false),
         Kind::Resume => LayoutCommand::Resume,
         Kind::Pause => LayoutCommand::Pause,
         Kind::Cancel => LayoutCommand::Cancel,

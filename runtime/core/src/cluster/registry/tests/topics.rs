@@ -17,7 +17,7 @@ fn labelled(datacenters: &[&str]) -> Log {
     log.apply(&Command::RaiseVersion { version: WITH_TOPICS, nodes }).unwrap();
     for (id, name) in (1..).zip(datacenters) {
         let labels = NodeLabels { datacenter: (*name).into(), ..NodeLabels::default() };
-        let profile = NodeProfile { labels, replicas_max: 1_000 };
+        let profile = NodeProfile { labels, replicas_max: 1_000, ..NodeProfile::default() };
         log.apply(&LayoutCommand::SetProfile(node(id), profile).into()).unwrap();
     }
     log

@@ -24,11 +24,13 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
 use polyraft::Node;
+use polyraft_api::report::readiness_of;
 use tokio::time::MissedTickBehavior;
 
-use crate::instance::Instance;
-use crate::report::readiness_of;
+use crate::server::Server;
 
+/// The name by which log filters know this module.
+const LOG_TARGET: &str = "polyraft_server::systemd";
 /// Between two statuses, at most; a watchdog may ask for more.
 const STATUS_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -97,15 +99,15 @@ impl Notifier {
     }
 
     /// Reports that the node is ready, and then its status, until this is dropped.
-    pub async fn tell_while_serving(&self, instance: &Instance) -> Infallible {
+    pub async fn tell_while_serving(&self, server: &Server) -> Infallible {
         self.send("READY=1");
         let interval = self.watchdog.map_or(STATUS_INTERVAL, |w| STATUS_INTERVAL.min(w / 2));
         let mut interval = tokio::time::interval(interval);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             interval.tick().await;
-            let silent_for = instance.node().silent_for();
-            let status = status(instance.node(), instance.groups_expected());
+            let silent_for = server.node().silent_for();
+            let status = status(server.node(), server.groups_expected());
             self.send(&heartbeat(self.watchdog, silent_for, &status));
         }
     }
@@ -118,7 +120,7 @@ impl Notifier {
     fn send(&self, message: &str) {
         let Some(socket) = &self.socket else { return };
         if let Err(error) = socket.send(message.as_bytes()) {
-            tracing::warn!(%error, message, "the service manager was not notified");
+            tracing::warn!(target: LOG_TARGET, %error, message, "the service manager was not notified");
         }
     }
 }
@@ -127,7 +129,7 @@ impl Notifier {
 fn heartbeat(watchdog: Option<Duration>, silent_for: Duration, status: &str) -> String {
     let timeout = watchdog.unwrap_or(Duration::MAX) / 2;
     if silent_for >= timeout {
-        tracing::error!(?silent_for, "a thread does not answer: the watchdog is not fed");
+        tracing::error!(target: LOG_TARGET, ?silent_for, "a thread does not answer: the watchdog is not fed");
         return format!("STATUS=a thread has not answered for {} ms", silent_for.as_millis());
     }
     let alive = if watchdog.is_some() { "WATCHDOG=1\n" } else { "" };

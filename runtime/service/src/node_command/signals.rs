@@ -1,11 +1,12 @@
 //! Ctrl-C and SIGTERM: the first asks to stop, the second forces it. SIGHUP: read certificates and tokens again.
 
-use polyraft_service::access::Access;
-use polyraft_service::process::output;
+use std::io;
+
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::commands::error::CommandError;
-use crate::instance::Instance;
+use crate::access::Access;
+use crate::process::output;
+use crate::server::Server;
 
 /// The name by which log filters know this module.
 const LOG_TARGET: &str = "polyraft_server::commands::signals";
@@ -14,7 +15,7 @@ const LOG_TARGET: &str = "polyraft_server::commands::signals";
 const FORCED: i32 = 130;
 
 /// Signals that ask the process to stop.
-pub(crate) struct StopSignals {
+pub struct StopSignals {
     interrupt: Signal,
     terminate: Signal,
 }
@@ -25,11 +26,14 @@ pub(crate) struct ReloadSignals {
 }
 
 impl StopSignals {
-    pub fn new() -> Result<Self, CommandError> {
-        let listen = |kind| signal(kind).map_err(CommandError::Signals);
+    /// From now on they no longer end the process.
+    ///
+    /// # Errors
+    /// The system refuses.
+    pub fn new() -> io::Result<Self> {
         Ok(Self {
-            interrupt: listen(SignalKind::interrupt())?,
-            terminate: listen(SignalKind::terminate())?,
+            interrupt: signal(SignalKind::interrupt())?,
+            terminate: signal(SignalKind::terminate())?,
         })
     }
 
@@ -54,15 +58,15 @@ impl StopSignals {
 
 impl ReloadSignals {
     /// From now on they no longer end the process.
-    pub fn new() -> Result<Self, CommandError> {
-        Ok(Self { hangup: signal(SignalKind::hangup()).map_err(CommandError::Signals)? })
+    pub fn new() -> io::Result<Self> {
+        Ok(Self { hangup: signal(SignalKind::hangup())? })
     }
 
-    /// Has `instance` read the files of its tokens and certificates again, now if it was asked before,
+    /// Has `server` read the files of its tokens and certificates again, now if it was asked before,
     /// and whenever it is. What becomes of it is logged, and of certificates in its status.
-    pub fn reload(mut self, instance: &Instance) {
-        let (node, access) = (instance.node().clone(), instance.access().clone());
-        let client_tls = instance.all_client_tls();
+    pub fn reload(mut self, server: &Server) {
+        let (node, access) = (server.node().clone(), server.access().clone());
+        let client_tls = server.all_client_tls();
         tokio::spawn(async move {
             while self.hangup.recv().await.is_some() {
                 let (node, access, tls) = (node.clone(), access.clone(), client_tls.clone());

@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-
-use crate::access_token::{AccessToken, TokenError};
+use polyraft_api::access_token::{AccessToken, TokenError};
 
 /// The name by which log filters know this module.
 const LOG_TARGET: &str = "polyraft_server::commands::chaos_args";
@@ -14,7 +13,7 @@ const TOKEN_ARGUMENT: &str = "--chaos-token-file";
 
 /// Arguments of fault injection; off by default.
 #[derive(Debug, Default, Args)]
-pub(super) struct ChaosArgs {
+pub struct ChaosArgs {
     /// Let anyone with the token inject faults, over the admin interface.
     #[arg(long, requires = "chaos_token_file")]
     chaos: bool,
@@ -25,32 +24,15 @@ pub(super) struct ChaosArgs {
 
 impl ChaosArgs {
     /// The token, if faults may be injected; says so loudly.
-    pub(super) fn token(&self) -> Result<Option<AccessToken>, TokenError> {
+    ///
+    /// # Errors
+    /// Its file cannot be used.
+    pub fn token(&self) -> Result<Option<AccessToken>, TokenError> {
         let Some(path) = self.chaos_token_file.as_deref().filter(|_| self.chaos) else {
             return Ok(None);
         };
         let token = AccessToken::from_file(TOKEN_ARGUMENT, path)?;
         tracing::warn!(target: LOG_TARGET, "chaos is enabled: anyone with the token can break this node on purpose");
         Ok(Some(token))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use clap::Parser;
-
-    use crate::commands::Cli;
-
-    #[test]
-    fn chaos_needs_its_token_and_the_token_chaos() {
-        let parses = |args: &[&str]| {
-            let node = [&["polyraft", "node", "--config", "node.toml"], args].concat();
-            let dev = [&["polyraft", "dev"], args].concat();
-            let parsed = [node, dev].map(|args| Cli::try_parse_from(args).is_ok());
-            assert_eq!(parsed[0], parsed[1], "{args:?}");
-            parsed[0]
-        };
-        assert!(parses(&[]) && parses(&["--chaos", "--chaos-token-file", "token"]));
-        assert!(!parses(&["--chaos"]) && !parses(&["--chaos-token-file", "token"]));
     }
 }

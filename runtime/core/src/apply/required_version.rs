@@ -1,0 +1,52 @@
+//! Required version: the oldest state machine that may still apply a group's entries.
+//!
+//! ```text
+//! Node::machine_version ─a unit that opens the session SESSION, with the version→ log → a row of the state → snapshots, backups
+//! ```
+//!
+//! A unit that opens a session never reaches the machine. So releases that do not know this one pass over it, and ignore the row.
+//!
+//! Promise: the version never falls. An older machine neither opens such a state nor applies a later entry.
+
+use bytes::Bytes;
+use prost::Message;
+
+use crate::apply::rows::{self, Kind};
+use crate::ports::state_machine::{State, StateError};
+use crate::proposals::stamp::{Client, Stamp};
+
+/// The session whose opening carries a version. No client's name begins like this.
+pub const SESSION: &str = "\0machine version";
+
+#[derive(Message)]
+struct Row {
+    #[prost(uint32, tag = "1")]
+    version: u32,
+}
+
+/// The command of the unit that opens [`SESSION`].
+pub fn command(version: u32) -> Bytes {
+    Bytes::copy_from_slice(&version.to_be_bytes())
+}
+
+/// The version that a unit requires, if it is such a unit.
+pub(super) fn of_unit(stamp: &Stamp, commands: &[&[u8]]) -> Option<u32> {
+    match (&stamp.client, commands) {
+        (Client::Named(name), [command]) if stamp.sequence == 0 && &**name == SESSION => {
+            Some(u32::from_be_bytes((*command).try_into().ok()?))
+        }
+        _ => None,
+    }
+}
+
+pub(super) fn load(state: &dyn State) -> Result<u32, StateError> {
+    let row: Option<Row> = rows::get(state, &rows::key(Kind::RequiredVersion, &[]))?;
+    Ok(row.map_or(0, |row| row.version))
+}
+
+pub(super) fn raise(state: &mut dyn State, version: u32) -> Result<(), StateError> {
+    if load(state)? >= version {
+        return Ok(());
+    }
+    rows::put(state, &rows::key(Kind::RequiredVersion, &[]), &Row { version })
+}

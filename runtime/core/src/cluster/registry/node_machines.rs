@@ -1,0 +1,75 @@
+//! Node machines: which nodes can run which groups, by the kinds and versions that they have announced. From cluster version 14 on.
+//!
+//! Promise: a node that announces nothing can run every group. A replica is never taken from a node because of its program, since
+//! a restart with the right one mends that.
+//! Not here: the version that a group's log demands ([`crate::apply::required_version`]).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{REGISTRY_GROUP, Refusal, Registry};
+use crate::cluster::topic::PartitionName;
+use crate::ids::{GroupId, NodeId};
+
+impl Registry {
+    /// The kinds of topics that a node has announced, each with the version of its state machine. The kind `""` stands for groups
+    /// without a topic. Empty if the node takes every group.
+    pub fn machines(&self, node: NodeId) -> impl Iterator<Item = (&str, u32)> {
+        let machines = self.profiles.get(&node).into_iter().flat_map(|it| &it.machines);
+        machines.map(|(kind, version)| (kind.as_str(), *version))
+    }
+
+    /// The members that cannot run a new group of this kind.
+    #[doc(hidden)]
+    pub fn nodes_without(&self, kind: &str) -> BTreeSet<NodeId> {
+        self.nodes_below(kind, 0)
+    }
+
+    /// The members that must get no replica of a group: they lack its kind, or their machine is older than all that it has now.
+    pub(crate) fn nodes_unfit_for(&self, group: GroupId) -> BTreeSet<NodeId> {
+        let Some(record) = self.groups.get(&group).filter(|_| group != REGISTRY_GROUP) else {
+            return BTreeSet::new();
+        };
+        let kind = PartitionName::parse(&record.name).map_or("", |name| name.kind);
+        let version = |node| self.profiles.get(node)?.machines.get(kind).copied();
+        let lowest = record.replicas.values().filter_map(|replica| version(&replica.node)).min();
+        let mut unfit = self.nodes_below(kind, lowest.unwrap_or(0));
+        unfit.retain(|node| record.replicas.values().all(|replica| replica.node != *node));
+        unfit
+    }
+
+    /// Whether all members have announced the same machines, so that [`Self::nodes_unfit_for`] favours none of them.
+    pub(crate) fn has_uniform_machines(&self) -> bool {
+        let mut all = self.announced().map(|(_, machines)| machines);
+        let first = all.next();
+        all.all(|machines| Some(machines) == first)
+    }
+
+    pub(super) fn check_machines(
+        &self,
+        kind: &str,
+        nodes: BTreeSet<NodeId>,
+    ) -> Result<(), Refusal> {
+        refuse_any(&self.nodes_without(kind), &nodes)
+    }
+
+    pub(super) fn check_fit(&self, group: GroupId, nodes: BTreeSet<NodeId>) -> Result<(), Refusal> {
+        refuse_any(&self.nodes_unfit_for(group), &nodes)
+    }
+
+    fn nodes_below(&self, kind: &str, version: u32) -> BTreeSet<NodeId> {
+        let below = self.announced().filter(|(_, machines)| {
+            !machines.is_empty() && machines.get(kind).is_none_or(|own| *own < version)
+        });
+        below.map(|(node, _)| node).collect()
+    }
+
+    fn announced(&self) -> impl Iterator<Item = (NodeId, &BTreeMap<String, u32>)> {
+        let is_member = |node| self.nodes.get(node).is_some_and(|record| record.is_member());
+        let members = self.profiles.iter().filter(move |(node, _)| is_member(*node));
+        members.map(|(node, profile)| (*node, &profile.machines))
+    }
+}
+
+fn refuse_any(unfit: &BTreeSet<NodeId>, nodes: &BTreeSet<NodeId>) -> Result<(), Refusal> {
+    unfit.intersection(nodes).next().map_or(Ok(()), |node| Err(Refusal::NoMachine(*node)))
+}

@@ -1,0 +1,347 @@
+//! Program: from state machines to a production process, in one call.
+//!
+//! ```text
+//! Program::new → kind, kind, … → main(service) ─node --config FILE→ node_command → Server → service(Context)
+//! ```
+
+mod context;
+mod settings;
+
+use std::net::SocketAddr;
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use axum::Router;
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use metrics_exporter_prometheus::{BuildError, PrometheusHandle};
+use polyraft::{GroupSpec, NoMachine, Node, NodeConfig, StateMachine, with_causes};
+
+pub use self::context::Context;
+use self::settings::ServerTable;
+pub use self::settings::{Config, NoSettings};
+use crate::access::{AccessRole, AdminAccessConfig};
+use crate::host::{Host, Machines, Service};
+use crate::listener::client_tls::ClientTls;
+use crate::node_command::review::{self, Finding, Severity};
+use crate::node_command::{self, Application, BoxError, LOG_TARGET, NodeArgs, NodeError};
+use crate::otlp::Otlp;
+use crate::process::entry::{self, LogFormat};
+use crate::process::{huge_pages, output, recorder};
+use crate::server::{self, Process, Server};
+
+type Factory<S> = Arc<dyn Fn(&GroupSpec, &Config<S>) -> Box<dyn StateMachine> + Send + Sync>;
+type AdminRoutes = (AccessRole, Box<dyn FnOnce(Node) -> Router + Send>);
+
+/// What a program's settings must be. `[server.service]` of the node's file holds them; without that table they have their
+/// default. `node --check` prints them, so they should name the file of a secret, and not hold it.
+pub trait Settings:
+    serde::Serialize + serde::de::DeserializeOwned + Default + Send + Sync + 'static
+{
+}
+
+impl<S> Settings for S where
+    S: serde::Serialize + serde::de::DeserializeOwned + Default + Send + Sync + 'static
+{
+}
+
+/// A binary that runs one node of a service, with the command line and the file of `polyraft node`. It has the admin interface with
+/// its roles, page, metrics and probes, handles signals, and feeds systemd's watchdog. So the commands of `polyraft`, the dashboards
+/// and the alerts work for it.
+///
+/// # Examples
+/// ```no_run
+/// # use polyraft::{NoMachine, TopicSpec};
+/// # use polyraft_service::{Context, Program};
+/// # fn jobs_machine() -> NoMachine { NoMachine::new("") }
+/// # fn routes(_: polyraft::TopicHandle) -> axum::Router { axum::Router::new() }
+/// fn main() -> std::process::ExitCode {
+///     Program::new("jobs").kind("jobs", 1, |_, _| jobs_machine()).main(async |mut context: Context| {
+///         let jobs = context.topic(TopicSpec::new("jobs", "jobs").partitions(12)).await?;
+///         context.serve(routes(jobs))
+///     })
+/// }
+/// ```
+#[must_use]
+pub struct Program<S = NoSettings> {
+    name: &'static str,
+    version: Option<&'static str>,
+    kinds: Vec<(&'static str, u32, Factory<S>)>,
+    admin_routes: Vec<AdminRoutes>,
+    metrics: Option<PrometheusHandle>,
+}
+
+/// Why a [`Program`] has not started, or has ended other than by a signal. Its causes say more.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub struct ProgramError(BoxError);
+
+#[derive(Parser)]
+#[command(about = None, long_about = None)]
+struct Cli {
+    /// How to write the log, which goes to the standard error stream.
+    #[arg(long, global = true, value_enum, default_value_t)]
+    log_format: LogFormat,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Run one node of a cluster. The program `polyraft` has the operator's commands.
+    Node(NodeArgs),
+}
+
+impl<S: Settings> Program<S> {
+    /// A program without machines. `name` begins its messages.
+    pub fn new(name: &'static str) -> Self {
+        Self { name, version: None, kinds: Vec::new(), admin_routes: Vec::new(), metrics: None }
+    }
+
+    /// Gives it the flag `--version`, which prints this.
+    pub fn version(self, version: &'static str) -> Self {
+        Self { version: Some(version), ..self }
+    }
+
+    /// Runs the partitions of topics of `kind` with the machines of `factory`, which is called whenever a replica starts or is rebuilt.
+    ///
+    /// The node announces `kind` and `version`, so that it gets no replica that it cannot run. A machine whose
+    /// [own version](StateMachine::machine_version) is another is refused, and its replica faulted.
+    ///
+    /// # Panics
+    /// `kind` was given before, or has other characters than 1 to 32 ASCII letters, digits, `.`, `_` and `-`.
+    pub fn kind<M: StateMachine>(
+        self,
+        kind: &'static str,
+        version: u32,
+        factory: impl Fn(&GroupSpec, &Config<S>) -> M + Send + Sync + 'static,
+    ) -> Self {
+        let is_plain = kind.bytes().all(|it| it.is_ascii_alphanumeric() || b"._-".contains(&it));
+        assert!(
+            is_plain && (1..=32).contains(&kind.len()),
+            "kind {kind:?}: use 1 to 32 ASCII letters, digits, '.', '_' or '-'"
+        );
+        self.with_machines(kind, version, factory)
+    }
+
+    /// As [`Self::kind`], for the groups without a topic: those of `cluster.groups` and of `polyraft keyspace create`. They have no
+    /// kind, so the cluster cannot tell this program's machine for them from another program's. Prefer a topic with one partition.
+    ///
+    /// # Panics
+    /// It was called before.
+    pub fn named_groups<M: StateMachine>(
+        self,
+        version: u32,
+        factory: impl Fn(&GroupSpec, &Config<S>) -> M + Send + Sync + 'static,
+    ) -> Self {
+        self.with_machines("", version, factory)
+    }
+
+    /// Adds routes to the admin interface, for callers with the role `needs`. The audit log covers them.
+    ///
+    /// # Panics
+    /// At the start, if `routes` returns none, or one that exists.
+    pub fn admin_routes(
+        mut self,
+        needs: AccessRole,
+        routes: impl FnOnce(Node) -> Router + Send + 'static,
+    ) -> Self {
+        self.admin_routes.push((needs, Box::new(routes)));
+        self
+    }
+
+    /// Takes the metrics from a recorder that the caller has installed and keeps up. Build it with [`metrics_builder`](crate::metrics_builder), or the
+    /// dashboards lack their histograms. By default the program installs one, which also has the service's own metrics.
+    pub fn metrics(self, metrics: PrometheusHandle) -> Self {
+        Self { metrics: Some(metrics), ..self }
+    }
+
+    /// All of `main`: reads the command line `node --config FILE`, sets up the log and a tokio runtime, and does [`Self::run`].
+    /// The exit code is 0 after a signal, 1 after an error, which is printed, and 2 for a wrong command line.
+    ///
+    /// # Panics
+    /// Within a tokio runtime, or if `service` does.
+    pub fn main(self, service: impl AsyncFnOnce(Context<S>) -> Result<(), BoxError>) -> ExitCode {
+        let (name, command) = (self.name, Cli::command().name(self.name));
+        let matches = self.version.into_iter().fold(command, clap::Command::version).get_matches();
+        let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+        entry::run(name, async {
+            entry::prepare(cli.log_format, "info");
+            huge_pages::disable();
+            let Command::Node(args) = cli.command;
+            let Err(error) = self.run(args, service).await else { return ExitCode::SUCCESS };
+            output::complain(&format!("{name}: {}", with_causes(&error)));
+            ExitCode::FAILURE
+        })
+    }
+
+    /// Runs a node until SIGTERM or SIGINT, for a program with its own command line, log and runtime. Once per process.
+    ///
+    /// `service` is called once the node runs. It must not block. After `Ok` the node goes on; an error stops it. At a stop, the
+    /// future is dropped once the node has transferred its leaderships.
+    ///
+    /// # Errors
+    /// The file is wrong, a port is taken, the node does not start or needs a restart, or `service` fails.
+    ///
+    /// # Cancellation
+    /// Dropping the future is as safe as a crash.
+    pub async fn run(
+        self,
+        args: NodeArgs,
+        service: impl AsyncFnOnce(Context<S>) -> Result<(), BoxError>,
+    ) -> Result<(), ProgramError> {
+        let ended = node_command::run(WithService { program: self, service }, args).await;
+        ended.map_err(|error| match error {
+            NodeError::Application(error) => error,
+            other => ProgramError(other.into()),
+        })
+    }
+
+    fn with_machines<M: StateMachine>(
+        mut self,
+        kind: &'static str,
+        version: u32,
+        factory: impl Fn(&GroupSpec, &Config<S>) -> M + Send + Sync + 'static,
+    ) -> Self {
+        assert!(
+            self.kinds.iter().all(|(known, ..)| *known != kind),
+            "kind {kind:?} is given twice"
+        );
+        let checked = move |group: &GroupSpec, config: &Config<S>| -> Box<dyn StateMachine> {
+            let machine = factory(group, config);
+            match machine.machine_version() {
+                own if own == version => Box::new(machine),
+                own => Box::new(NoMachine::new(format!(
+                    "the program announces version {version} for kind {kind:?}, but its machine_version is {own}"
+                ))),
+            }
+        };
+        self.kinds.push((kind, version, Arc::new(checked)));
+        self
+    }
+
+    fn services(self, config: &Arc<Config<S>>) -> Vec<Box<dyn Service>> {
+        let mut admin_routes = self.admin_routes;
+        let service = |(kind, version, factory)| -> Box<dyn Service> {
+            let admin_routes = std::mem::take(&mut admin_routes);
+            Box::new(Kind { kind, version, factory, config: config.clone(), admin_routes })
+        };
+        self.kinds.into_iter().map(service).collect()
+    }
+}
+
+/// One kind of a program. The first has the program's admin routes.
+struct Kind<S> {
+    kind: &'static str,
+    version: u32,
+    factory: Factory<S>,
+    config: Arc<Config<S>>,
+    admin_routes: Vec<AdminRoutes>,
+}
+
+impl<S: Settings> Service for Kind<S> {
+    fn kind(&self) -> &'static str {
+        self.kind
+    }
+
+    fn machine_version(&self) -> u32 {
+        self.version
+    }
+
+    fn machines(&self) -> Machines {
+        let (factory, config) = (self.factory.clone(), self.config.clone());
+        Box::new(move |group| factory(group, &config))
+    }
+
+    fn start(self: Box<Self>, host: &mut Host, _: Option<&Otlp>) {
+        for (needs, routes) in self.admin_routes {
+            host.add_admin_routes(needs, routes(host.node.clone()));
+        }
+    }
+}
+
+struct WithService<S, F> {
+    program: Program<S>,
+    service: F,
+}
+
+impl<S: Settings, F: AsyncFnOnce(Context<S>) -> Result<(), BoxError>> Application
+    for WithService<S, F>
+{
+    type Settings = ServerTable<S>;
+    type Error = ProgramError;
+
+    fn admin(table: &ServerTable<S>) -> (SocketAddr, &AdminAccessConfig) {
+        (table.admin_listen, &table.admin_access)
+    }
+
+    fn review(&self, config: &NodeConfig, table: &ServerTable<S>) -> Vec<Finding> {
+        let client =
+            table.client_listen.map(|address| ("server.client_listen".to_owned(), address));
+        let admin = ("server.admin_listen".to_owned(), table.admin_listen);
+        let mut findings = review::shared_ports(&Vec::from_iter(client.into_iter().chain([admin])));
+        let (kinds, groups) = (&self.program.kinds, config.cluster().groups());
+        let mut refuse = |text: String| findings.push(Finding { severity: Severity::Fatal, text });
+        if kinds.is_empty() {
+            refuse("the program has no state machine: call Program::kind".to_owned());
+        }
+        if let Some(group) = groups.first().filter(|_| kinds.iter().all(|it| !it.0.is_empty())) {
+            let name = group.name();
+            refuse(format!(
+                "cluster.groups has {name:?}, but this program runs only topics: remove it"
+            ));
+        }
+        findings
+    }
+
+    fn check_files(table: &ServerTable<S>) -> Vec<String> {
+        let errors = table.client_tls.iter().filter_map(|tls| ClientTls::check(tls).err());
+        errors.map(|error| with_causes(&error)).collect()
+    }
+
+    fn metrics(&self) -> Result<PrometheusHandle, BuildError> {
+        self.program.metrics.clone().map_or_else(recorder::install, Ok)
+    }
+
+    async fn start(
+        self,
+        node: NodeConfig,
+        table: ServerTable<S>,
+        process: Process<'_>,
+    ) -> Result<(Server, impl Future<Output = ProgramError>), ProgramError> {
+        let Self { program, service } = self;
+        let (server, context) = start(program, node, table, process).await.map_err(ProgramError)?;
+        let failed = async move {
+            match service(context).await {
+                Ok(()) => std::future::pending().await,
+                Err(error) => ProgramError(error),
+            }
+        };
+        Ok((server, failed))
+    }
+}
+
+async fn start<S: Settings>(
+    program: Program<S>,
+    node: NodeConfig,
+    table: ServerTable<S>,
+    process: Process<'_>,
+) -> Result<(Server, Context<S>), BoxError> {
+    let ServerTable { client_listen, client_urls, client_tls, admin_listen, admin_access, service } =
+        table;
+    let tls = client_tls.as_ref().map(ClientTls::load).transpose()?.map(Arc::new);
+    let port = client_listen.map(|address| server::listen("clients", address)).transpose()?;
+    let config = Arc::new(Config { node: node.clone(), service, client_urls });
+    let (admin, services) = ((admin_listen, &admin_access), program.services(&config));
+    let mut server =
+        Server::start(node, admin, services, Vec::from_iter(tls.clone()), process).await?;
+    tracing::info!(
+        target: LOG_TARGET,
+        node = server.node().id().get(),
+        cluster = server.node().cluster(),
+        clients = port.as_ref().map(|(_, address)| tracing::field::display(address)),
+        admin = %server.admin_address(),
+        "serving"
+    );
+    let context = Context::new(&mut server, config, port.map(|(socket, _)| socket), tls);
+    Ok((server, context))
+}

@@ -1,0 +1,231 @@
+//! Goal: a replica goes only to a node that can run it, an older machine applies nothing that it could misread, and replicas that
+//! differ without a majority are known as such.
+//!
+//! Method: scripted runs in virtual time, with nodes that are restarted as other programs.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use polyraft::backup::{self, BackupOptions, RestoreOptions};
+use polyraft::{
+    ApplyContext, ApplyError, Bytes, GroupId, Health, MetadataError, Node, NodeId, RegistryRefusal,
+    Response, State, StateMachine, TopicSpec,
+};
+use polyraft_service::cluster::cluster_view::ClusterView;
+use polyraft_tests::harness::memory_node::{
+    MemoryCluster, MemoryOptions, Threads, settings, simulate, wait_until,
+};
+use tokio::time::sleep;
+
+const DEADLINE: Duration = Duration::from_secs(120);
+
+/// Stores the last command, and then its own `mark`.
+struct Register {
+    version: u32,
+    mark: u8,
+}
+
+impl StateMachine for Register {
+    fn machine_version(&self) -> u32 {
+        self.version
+    }
+
+    fn apply(
+        &mut self,
+        state: &mut dyn State,
+        _: &ApplyContext,
+        command: &[u8],
+    ) -> Result<Response, ApplyError> {
+        state.put(b"last", [command, &[self.mark]].concat().into())?;
+        Ok(Response::Accepted(Bytes::new()))
+    }
+
+    fn query(&self, state: &dyn State, _: &[u8]) -> Result<Bytes, ApplyError> {
+        Ok(state.get(b"last")?.unwrap_or_default())
+    }
+}
+
+/// Restarts a node as a program with one kind, and waits until the registry knows that.
+async fn run(cluster: &mut MemoryCluster, id: u64, (kind, version): (&str, u32), mark: u8) {
+    let remains = cluster.crash_node(id).await;
+    cluster.options.settings.profile.machines = [(kind.to_owned(), version)].into();
+    cluster.options.service = Arc::new(move |_| Some(Box::new(Register { version, mark })));
+    cluster.restart(id, remains);
+    cluster.node(id).started().await;
+    let is_known = |node: &Node| node.metadata().machines(NodeId::new(id)).eq([(kind, version)]);
+    wait_until("its machines", DEADLINE, || cluster.nodes.iter().all(|it| is_known(&it.api))).await;
+}
+
+async fn start(programs: &[(&str, u32)]) -> MemoryCluster {
+    let mut options = MemoryOptions::new(Threads::One, 1);
+    options.settings = settings(Duration::from_millis(100), 2, 10);
+    options.weather.delay = Duration::from_millis(5);
+    let mut cluster = MemoryCluster::start(programs.len() as u64, options);
+    for node in &cluster.nodes {
+        node.started().await.ready(DEADLINE).await.expect("nothing has failed");
+    }
+    for (id, program) in (1..).zip(programs) {
+        run(&mut cluster, id, *program, 0).await;
+    }
+    cluster
+}
+
+async fn create(node: &Node, partitions: u32) -> Vec<GroupId> {
+    let topic = node.ensure_topic(TopicSpec::new("accounts", "bank").partitions(partitions)).await;
+    topic
+        .expect("three nodes have it")
+        .partitions()
+        .expect("it is new")
+        .iter()
+        .map(|it| it.id())
+        .collect()
+}
+
+async fn write(cluster: &MemoryCluster, through: u64, command: &'static str) {
+    let topic = cluster.node(through).api.ensure_topic(TopicSpec::new("accounts", "bank")).await;
+    let partition = topic.expect("it exists").partition(0).expect("it has one");
+    partition.with_deadline(DEADLINE).propose(command).await.expect("a majority serves");
+}
+
+fn hosts(node: &Node, groups: &[GroupId]) -> BTreeSet<u64> {
+    let assignments = groups.iter().filter_map(|group| node.metadata().assignment(*group));
+    assignments.flat_map(|it| it.nodes()).map(NodeId::get).collect()
+}
+
+async fn is_too_old(cluster: &MemoryCluster, id: u64, group: GroupId) {
+    wait_until("the fault", DEADLINE, || {
+        let health = cluster.node(id).status(group).map(|status| status.health);
+        matches!(health, Some(Health::Faulted(why)) if why.contains("has version 1, and the group needs 2"))
+    })
+    .await;
+}
+
+#[test]
+fn new_partitions_and_moves_leave_out_a_node_without_the_kind() {
+    simulate(async {
+        let cluster = start(&[("bank", 1), ("bank", 1), ("bank", 1), ("other", 1)]).await;
+        let node = &cluster.node(4).api;
+        let groups = create(node, 12).await;
+        sleep(DEADLINE).await;
+        assert_eq!(hosts(node, &groups), [1, 2, 3].into(), "the balancer must not use node 4");
+
+        let moved = node.move_group(groups[0], [1, 2, 4].map(NodeId::new)).await;
+        assert_eq!(moved, Err(RegistryRefusal::NoMachine(NodeId::new(4)).into()));
+        let pinned = TopicSpec::new("pinned", "bank").pin(0, [1, 2, 4].map(NodeId::new));
+        let refused = node.create_topic(pinned).await.unwrap_err();
+        assert_eq!(refused, RegistryRefusal::NoMachine(NodeId::new(4)).into());
+        let refused = node.add_group("plain", []).await.unwrap_err();
+        assert_eq!(refused, RegistryRefusal::NoMachine(NodeId::new(1)).into());
+        for kind in ["mistyped", "other"] {
+            let refused = node.create_topic(TopicSpec::new("more", kind)).await.unwrap_err();
+            assert!(matches!(refused, MetadataError::NoMachine { .. }), "{refused}");
+        }
+        assert!(cluster.nodes.iter().all(|it| it.api.unready().is_empty()));
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_topic_that_grows_counts_the_nodes_with_its_kind_or_its_replicas() {
+    simulate(async {
+        let mut cluster = start(&[("bank", 1), ("bank", 1), ("bank", 1), ("other", 1)]).await;
+        let node = cluster.node(1).api.clone();
+        node.create_topic(TopicSpec::new("accounts", "bank").voters_max(5)).await.unwrap();
+        for (id, kind, voters) in [(3, "other", 3), (3, "bank", 3), (4, "bank", 4)] {
+            run(&mut cluster, id, (kind, 1), 0).await;
+            assert_eq!(node.metadata().topic("accounts").unwrap().config().spread.voters, voters);
+        }
+        drop(node);
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn the_balancer_uses_a_node_once_its_machine_is_as_new_as_the_groups() {
+    simulate(async {
+        let mut cluster = start(&[("bank", 2), ("bank", 2), ("bank", 2), ("other", 1)]).await;
+        let node = cluster.node(1).api.clone();
+        let groups = create(&node, 12).await;
+        run(&mut cluster, 4, ("bank", 1), 0).await;
+        sleep(DEADLINE).await;
+        assert_eq!(hosts(&node, &groups), [1, 2, 3].into());
+        run(&mut cluster, 4, ("bank", 2), 0).await;
+        wait_until("a move to node 4", DEADLINE, || hosts(&node, &groups).contains(&4)).await;
+        drop(node);
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_node_may_go_back_until_a_caller_has_been_told_of_the_new_version() {
+    simulate(async {
+        let mut cluster = start(&[("bank", 2); 3]).await;
+        let group = create(&cluster.node(1).api, 1).await[0];
+        run(&mut cluster, 3, ("bank", 1), 0).await;
+        write(&cluster, 3, "old").await;
+        assert_eq!(cluster.node(1).api.machine_version(group).await, Ok(1));
+        run(&mut cluster, 3, ("bank", 2), 0).await;
+        assert_eq!(cluster.node(1).api.machine_version(group).await, Ok(2));
+        write(&cluster, 1, "new").await;
+        // From the log at first, and then from the flushed state.
+        for _ in 0..2 {
+            run(&mut cluster, 3, ("bank", 1), 0).await;
+            is_too_old(&cluster, 3, group).await;
+            write(&cluster, 1, "newer").await;
+            run(&mut cluster, 3, ("bank", 2), 0).await;
+            let own = cluster.node(3).group(group).with_deadline(DEADLINE);
+            assert_eq!(own.read("").await.expect("it has healed"), "newer\0");
+            sleep(DEADLINE).await;
+        }
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_backup_keeps_the_version_and_is_refused_where_its_kind_is_unknown() {
+    simulate(async {
+        backup::transfer::block_in_place();
+        let (cluster, dir) = (start(&[("bank", 2); 3]).await, tempfile::tempdir().unwrap());
+        let node = &cluster.node(1).api;
+        let group = create(node, 1).await[0];
+        write(&cluster, 1, "new").await;
+        assert_eq!(node.machine_version(group).await, Ok(2));
+        node.backup(dir.path(), BackupOptions::default()).await.unwrap();
+        cluster.stop().await;
+
+        let (other, options) = (start(&[("other", 2); 3]).await, RestoreOptions::default());
+        let refused = other.node(1).api.restore(dir.path(), options.clone()).await.unwrap_err();
+        let refused = polyraft::with_causes(&refused);
+        assert!(refused.contains("state machine for kind \"bank\""), "{refused}");
+        other.stop().await;
+
+        let older = start(&[("bank", 1); 3]).await;
+        let restore = older.node(1).api.restore(dir.path(), options);
+        let refused =
+            tokio::time::timeout(10 * DEADLINE, restore).await.expect("it ends").unwrap_err();
+        let refused = polyraft::with_causes(&refused);
+        assert!(refused.contains("the group needs 2"), "{refused}");
+        older.stop().await;
+    });
+}
+
+#[test]
+fn replicas_that_differ_without_a_majority_are_shown_until_they_are_equal() {
+    simulate(async {
+        let mut cluster = start(&[("bank", 1); 3]).await;
+        let group = create(&cluster.node(1).api, 1).await[0];
+        for (marks, is_shown) in [([1, 2, 3], true), ([0; 3], false)] {
+            for (id, mark) in (1..).zip(marks) {
+                run(&mut cluster, id, ("bank", 1), mark).await;
+            }
+            write(&cluster, 1, "marked").await;
+            let compared = cluster.node(1).api.compare_replicas(group).await.unwrap();
+            assert_eq!(compared.difference.is_some(), is_shown, "{compared:?}");
+            let troubles =
+                ClusterView::of(&cluster.node(2).api).await.health.unwrap().node_troubles();
+            assert_eq!(troubles.contains("accounts/0"), is_shown, "{troubles}");
+        }
+        cluster.stop().await;
+    });
+}
