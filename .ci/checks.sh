@@ -38,7 +38,7 @@ lint_scripts() {
     local bin="$TOOL_CACHE/linters/bin"
     files '*.py' | xargs "$bin/ruff" check --no-cache --config .ci/ruff.toml
     files '*.py' ':!tests' | MYPYPATH=tests/kafka xargs "$bin/mypy" --strict --cache-dir "$CARGO_TARGET_DIR/ci/mypy"
-    MYPYPATH=tests/kafka "$bin/mypy" --strict --cache-dir "$CARGO_TARGET_DIR/ci/mypy" tests/disks \
+    MYPYPATH=tests/kafka "$bin/mypy" --strict --cache-dir "$CARGO_TARGET_DIR/ci/mypy" tests/disks tests/e2e/series.py \
         tests/kafka/{backup_cost,space,lasting,throttled}.py
     git grep --untracked -lE '^#(!.*[/ ](ba)?sh$| shellcheck shell=)' -- ':!*.md' ':!*.rs' ':!*.py' |
         xargs "$bin/shellcheck" --external-sources --source-path=SCRIPTDIR
@@ -158,6 +158,11 @@ disk_faults() {
 alerts() {
     check alerts --only \
         PolyraftScrapeMissing,PolyraftNodeDown,PolyraftLogFull,PolyraftHandshakesRefused,PolyraftApplyLag,PolyraftNodeFenced
+}
+
+tutorial() {
+    TUTORIAL=path e2e tutorial
+    TUTORIAL=git e2e tutorial
 }
 
 e2e() {

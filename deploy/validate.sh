@@ -99,7 +99,7 @@ unit() {
 
 container() {
     local file=deploy/container/Containerfile
-    "$tools/hadolint" "$file"
+    "$tools/hadolint" "$file" "$file.service"
     [[ "$(grep '^USER' "$file" | tail -1)" == "USER 65532:65532" ]]
     [[ "$(grep '^FROM' "$file" | tail -1)" == *distroless* ]]
     # What is not ignored must be a workspace.
@@ -166,6 +166,8 @@ readonly SERVER='{"server":{"watch_progress_interval":"5s","quota_per_keyspace":
     "operators_keyspace":"default","keyspace_by_user":{"billing":"billing"},"auto_compaction_by_keyspace":{"billing":"off"}},
     "topology":{"nodes":{"2":{"zone":"b","rack":3,"weight":200}}},"inSync":{"lag_entries_max":1000000},
     "balance":{"by":"bytes","interval":"10m","bytes_per_second":33554432}}'
+readonly PROGRAM='{"program":"/usr/local/bin/service","extraConfig":"[server.service]\namount_max = 5\n",
+    "backup":{"claim":"backups"},"adminTokens":{"roles":["read","operate"]}}'
 readonly KAFKA='{"kafka":{"enabled":true,"sasl":true,"autoCreateTopics":false,"defaultPartitions":12,
     "tls":{"secret":"brokers","clientCertificates":true}}}'
 readonly KAFKA_OUTSIDE='{"firstNode":4,"kafka":{"enabled":true,"port":9094,"allowAnonymous":true,"tls":{"certManager":true},
@@ -247,9 +249,9 @@ make_root() {
 # Starts node 2 there with a configuration, on a network of its own; it must live, wait for the others,
 # and end well when told to. The command of a hook, if given, must hear from it that a stop is not safe.
 run_node() {
-    local root="$1" config="$2" certs="$3" hook="${4:-}"
+    local root="$1" config="$2" certs="$3" hook="${4:-}" program="${5:-/usr/local/bin/polyraft}"
     cp "$config" "$root/etc/polyraft/node.toml"
-    unshare --net --mount --pid --fork --kill-child bash -euo pipefail -s "$root" "$certs" "$hook" <<'RUN'
+    unshare --net --mount --pid --fork --kill-child bash -euo pipefail -s "$root" "$certs" "$hook" "$program" <<'RUN'
 root="$1" certs="$2"
 read -ra hook < <(sed 's/--wait [0-9]*s/--wait 1s/' <<<"$3")
 ip link set lo up
@@ -259,7 +261,7 @@ mount -t proc proc "$root/proc"
 mount -o remount,bind,ro "$root"
 env -i PATH=/usr/sbin:/usr/bin POLYRAFT_NODE_ID=2 "POLYRAFT_TLS__CERT=$certs/node-2.pem" "POLYRAFT_TLS__KEY=$certs/node-2.key" \
     setpriv --no-new-privs chroot --userspec=65532:65532 --groups=65532 "$root" \
-    /usr/local/bin/polyraft node --config /etc/polyraft/node.toml &
+    "$4" node --config /etc/polyraft/node.toml &
 node="$!"
 for _ in $(seq 300); do
     curl -fs http://127.0.0.1:2381/livez >/dev/null && break
@@ -307,6 +309,17 @@ deployed() {
     cp "$1/root-compose/etc/polyraft/tokens/read" "$1/root-compose/certs/read.token"
     chown -R 65532:65532 "$1/root-compose/certs"
     run_node "$1/root-compose" deploy/compose/node.toml /certs
+}
+
+# The chart runs the example `bank`, which is built beside the binary.
+embedded() {
+    make_root "$1/root" polyraft
+    head -c 24 /dev/urandom | base64 | install -m 0440 -o 65532 -g 65532 /dev/stdin "$1/root/etc/polyraft/tokens/operate"
+    cp "$(dirname "$binary")/examples/bank" "$1/root/usr/local/bin/service"
+    chart_with "$1/chart" "$PROGRAM" >/dev/null
+    grep -ozP '"command": \[\s*"/usr/local/bin/service"' "$1/chart/split/"StatefulSet-*.json
+    grep -ozP '"command": \[\s*"/usr/local/bin/polyraft"' "$1/chart/split/"CronJob-*.json
+    run_node "$1/root" "$1/chart/split/node.toml" /etc/polyraft/certs "$(<"$1/chart/split/hook")" /usr/local/bin/service
 }
 
 # ---- running them ----------------------------------------------------------------------------
@@ -416,6 +429,13 @@ if [[ -n "$binary" ]]; then
     notices deployed "$chart_files/_kafka.tpl" 's/tls.key/key.pem/'
 else
     results+=("deployed: NOT RUN, no --binary")
+fi
+
+if [[ -n "$binary" && -x "$(dirname "$binary")/examples/bank" ]]; then
+    check embedded
+    notices embedded "$chart_files/configmap.yaml" 's/omit .server/omit .Values.server/'
+else
+    results+=("embedded: NOT RUN, no examples/bank beside --binary")
 fi
 
 printf '%s\n' "" "${results[@]}"

@@ -179,7 +179,7 @@ def kafka_facts(objects: list[dict[str, Any]], node: dict[str, Any], pod: dict[s
 
 def configuration_facts(node: dict[str, Any]) -> Iterator[tuple[str, bool]]:
     """The same of the nodes' configuration."""
-    nodes, groups, server = node["cluster"]["nodes"], node["cluster"]["groups"], node["server"]
+    nodes, groups, server = node["cluster"]["nodes"], node["cluster"].get("groups", []), node["server"]
     ids = [item["id"] for item in nodes + groups] + [id for group in groups for id in group.get("nodes", [])]
     yield "ids are whole numbers, however large", all(isinstance(id, int) for id in ids)
     listens = node["listen"], server["client_listen"], server["admin_listen"]

@@ -68,6 +68,22 @@ check_the_process() {
     timeout 60 bash -c 'until grep "certificates reloaded" node-1.log; do sleep 0.1; done'
 }
 
+# The shipped unit's command starts the program, which tells systemd that it is ready and alive.
+check_the_unit() {
+    local command
+    command="$(sed -n 's#^ExecStart=\(.*\)/etc/polyraft/node.toml#\1node-3.toml#p' "$root/deploy/systemd/polyraft.service")"
+    stop 3
+    python3 -uc 'import socket; s = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM); s.bind("notify"); s.settimeout(60)
+while b"STOPPING" not in (said := s.recv(999)): print(said.decode())' >notified &
+    timeout 60 bash -c 'until [[ -S notify ]]; do sleep 0.1; done'
+    PROGRAM="$PWD/bank-1" NOTIFY_SOCKET="$PWD/notify" WATCHDOG_USEC=4000000 bash -c "exec $command" 2>>node-3.log &
+    pid[3]="$!"
+    timeout 60 bash -c 'until grep -qx READY=1 notified && grep -qx WATCHDOG=1 notified; do sleep 0.1; done'
+    stop 3
+    start bank-1 3
+    polyraft cluster check --wait 2m $admin
+}
+
 check_commands() {
     polyraft status $admin
     polyraft groups $admin --by cost
@@ -153,6 +169,7 @@ follow "Start three nodes" 1
 follow "Use it" 1
 follow "Operate it" 1
 check_the_process
+check_the_unit
 under_load check_commands
 under_load check_other_program
 follow "Restore a backup" 1

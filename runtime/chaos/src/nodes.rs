@@ -93,6 +93,10 @@ impl View {
         self.lock().commits.groups_with(entries)
     }
 
+    pub(crate) fn has_committed(&self, group: u64, start: Instant) -> bool {
+        self.lock().commits.has_risen(group, start)
+    }
+
     /// Takes in an answer to a question that was asked in `incarnation`, at `asked`.
     fn add(&self, incarnation: u64, asked: Instant, report: NodeReport) {
         let mut seen = self.lock();
@@ -195,8 +199,9 @@ mod tests {
     #[test]
     fn an_entry_counts_once_when_it_is_first_seen_committed() {
         let (view, now) = (View::default(), Instant::now());
-        for (node, commit) in [(1, 10), (2, 8), (1, 14), (2, 14), (2, 15)] {
-            view.add(0, now, report(node, "follower", 1, commit));
+        // The last entry is a new leader's own.
+        for (node, term, commit) in [(1, 1, 10), (2, 1, 8), (1, 1, 14), (2, 1, 15), (2, 2, 16)] {
+            view.add(0, now, report(node, "follower", term, commit));
         }
         assert_eq!(Vec::from_iter(view.commits().iter().map(|rise| rise.entries)), [4, 1]);
         assert_eq!(view.groups_that_committed(5), [(1, "default".to_owned())]);

@@ -31,8 +31,10 @@ use super::violation::Violation;
 const WAIT_MAX: Duration = Duration::from_secs(120);
 /// Entries of one group that show a workload, and no mere elections.
 const FIRST_ENTRIES: u64 = 5;
-/// From those to the scenario's time 0. A group that commits nothing meanwhile gets no faults of its own, and is not judged.
+/// From those to the scenario's time 0. A group that commits nothing meanwhile gets no faults of its own, and no recovery is measured for it.
 const WARM_UP: Duration = Duration::from_secs(3);
+/// Longest that groups may take to commit again after the faults, and then all their replicas to be compared.
+const RESUME_MAX: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// A service's clients, and the check of what it has promised them.
@@ -174,9 +176,9 @@ pub async fn run_service(
     let injected = work.beside(Injector::new(ground, plan.seed, began).run(&plan.scenario)).await;
     nodes.retain(|node| !injected.wiped.contains(&node.node));
     let mut violations = work.beside(wait_until_ready(&nodes)).await;
+    let mut doubts = work.idle_groups(&view, groups.iter().copied().zip(names.clone())).await;
     drop(poller);
     over.send_replace(true);
-    let mut doubts = Vec::new();
     match work.verdict().await {
         Ok(()) => {}
         Err(WorkloadError::Violated(reason)) => violations.push(Violation::Workload { reason }),
@@ -184,11 +186,13 @@ pub async fn run_service(
             doubts.push(format!("the workload has no verdict: {reason}"))
         }
     }
-    for (group, name) in groups.iter().zip(&names).filter(|_| plan.scenario.cluster.nodes > 1) {
-        match difference(&nodes, &token, *group).await {
-            Ok(found) => violations
-                .extend(found.map(|row| Violation::ReplicasDiffer { group: name.clone(), row })),
-            Err(why) => doubts.push(format!("the replicas of {name} were not compared: {why}")),
+    let deadline = Instant::now() + RESUME_MAX;
+    for (id, group) in view.groups_that_committed(1) {
+        match difference(&nodes, &token, id, (injected.wiped.len(), deadline)).await {
+            Ok(found) => {
+                violations.extend(found.map(|row| Violation::ReplicasDiffer { group, row }))
+            }
+            Err(why) => doubts.push(format!("the replicas of {group} were not compared: {why}")),
         }
     }
     drop(injected.processes);
@@ -244,6 +248,22 @@ impl<W: Future<Output = Result<(), WorkloadError>>> Running<'_, W> {
         }
     }
 
+    /// A doubt for each of `groups` that commits nothing from now on: the workload may have stalled.
+    async fn idle_groups(
+        &mut self,
+        view: &View,
+        groups: impl Iterator<Item = (u64, String)>,
+    ) -> Vec<String> {
+        let (start, mut idle) = (Instant::now(), Vec::from_iter(groups));
+        while self.outcome.is_none() && !idle.is_empty() && start.elapsed() < RESUME_MAX {
+            self.beside(sleep(PAUSE)).await;
+            idle.retain(|(group, _)| !view.has_committed(*group, start));
+        }
+        idle.iter()
+            .map(|(_, name)| format!("the workload has written nothing to {name} after the faults"))
+            .collect()
+    }
+
     /// Call it when the faults are over.
     async fn verdict(self) -> Result<(), WorkloadError> {
         match self.outcome {
@@ -261,28 +281,36 @@ impl<W: Future<Output = Result<(), WorkloadError>>> Running<'_, W> {
 /// The part of a node's answer to a comparison that is judged.
 #[derive(serde::Deserialize)]
 struct Compared {
-    nodes: Vec<u64>,
     left_out: Vec<String>,
     difference: Option<String>,
 }
 
-/// The first row in which the replicas of a group differ, if there is one.
+/// The first row in which the replicas of a group differ, if there is one. It asks until at most `wiped` replicas are left out, or
+/// the deadline has passed.
 async fn difference(
     nodes: &[NodeAddresses],
     token: &str,
     group: u64,
+    (wiped, deadline): (usize, Instant),
 ) -> Result<Option<String>, String> {
     let (path, mut why) = (format!("/cluster/comparisons/{group}"), String::new());
-    for node in nodes {
+    for node in nodes.iter().cycle() {
         let request = Authorized { method: "POST", path: &path, token, body: "" };
-        let answer = send(&node.admin.to_string(), request).await.map_err(|it| it.to_string());
-        match answer.and_then(|it| serde_json::from_slice(&it).map_err(|it| it.to_string())) {
-            Ok(Compared { nodes, left_out, .. }) if nodes.len() < 2 && !left_out.is_empty() => {
-                why = left_out.join("; ")
+        let (answer, is_final) = match send(&node.admin.to_string(), request).await {
+            Ok(body) => (serde_json::from_slice(&body).map_err(|it| it.to_string()), false),
+            Err(error) => (Err(error.to_string()), !error.is_passing()),
+        };
+        why = match answer {
+            Ok(Compared { difference: None, left_out }) if left_out.len() > wiped => {
+                left_out.join("; ")
             }
             Ok(compared) => return Ok(compared.difference),
-            Err(error) => why = error,
+            Err(error) => error,
+        };
+        if is_final || Instant::now() > deadline {
+            break;
         }
+        sleep(10 * PAUSE).await;
     }
     Err(why)
 }
@@ -299,6 +327,13 @@ mod tests {
         let mut running = Running { work, outcome: None };
         running.beside(sleep(Duration::from_secs(10))).await;
         format!("{:?}", running.verdict().await)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_workload_that_has_stalled_proves_nothing() {
+        let mut running = Running { work: pin!(std::future::pending()), outcome: None };
+        let doubts = running.idle_groups(&View::default(), [(1, "a".to_owned())].into_iter()).await;
+        assert_eq!(doubts, ["the workload has written nothing to a after the faults"]);
     }
 
     #[tokio::test(start_paused = true)]

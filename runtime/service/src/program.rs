@@ -17,6 +17,7 @@ use metrics_exporter_prometheus::{BuildError, PrometheusHandle};
 use polyraft::{GroupSpec, NoMachine, Node, NodeConfig, StateMachine, with_causes};
 
 pub use self::context::Context;
+use self::context::Panics;
 use self::settings::ServerTable;
 pub use self::settings::{Config, NoSettings};
 use crate::access::{AccessRole, AdminAccessConfig};
@@ -309,11 +310,13 @@ impl<S: Settings, F: AsyncFnOnce(Context<S>) -> Result<(), BoxError>> Applicatio
         process: Process<'_>,
     ) -> Result<(Server, impl Future<Output = ProgramError>), ProgramError> {
         let Self { program, service } = self;
-        let (server, context) = start(program, node, table, process).await.map_err(ProgramError)?;
+        let (server, (context, mut panics)) =
+            start(program, node, table, process).await.map_err(ProgramError)?;
         let failed = async move {
-            match service(context).await {
-                Ok(()) => std::future::pending().await,
-                Err(error) => ProgramError(error),
+            tokio::select! {
+                Err(error) = service(context) => ProgramError(error),
+                Some(panic) = panics.recv() => ProgramError(panic.into()),
+                else => std::future::pending().await,
             }
         };
         Ok((server, failed))
@@ -325,7 +328,7 @@ async fn start<S: Settings>(
     node: NodeConfig,
     table: ServerTable<S>,
     process: Process<'_>,
-) -> Result<(Server, Context<S>), BoxError> {
+) -> Result<(Server, (Context<S>, Panics)), BoxError> {
     let ServerTable { client_listen, client_urls, client_tls, admin_listen, admin_access, service } =
         table;
     let tls = client_tls.as_ref().map(ClientTls::load).transpose()?.map(Arc::new);

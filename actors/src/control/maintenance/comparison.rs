@@ -149,7 +149,6 @@ pub async fn compare(parts: &Arc<NodeParts>, group: GroupId, bytes_per_second: u
         }
     };
     metrics::counter!("polyraft_comparisons_total").increment(u64::from(walk.nodes().len() > 1));
-    let is_equal = outcome == comparison::Outcome::Equal;
     let difference = match outcome {
         comparison::Outcome::Differs(mismatch) => {
             Some(act(parts, group, &replicas, mismatch).await)
@@ -158,10 +157,10 @@ pub async fn compare(parts: &Arc<NodeParts>, group: GroupId, bytes_per_second: u
     };
     let (nodes, (rows, bytes)) = (walk.nodes().clone(), walk.equal);
     match &difference {
-        Some(difference) => note_dispute(parts, group, difference.minority.is_empty()).await,
-        // A replica that was left out may be the one that differs.
-        None if is_equal && left_out.is_empty() => note_dispute(parts, group, false).await,
-        None => {}
+        Some(found) if found.minority.is_empty() => note_dispute(parts, group, true).await,
+        None if left_out.is_empty() && !nodes.is_empty() => note_dispute(parts, group, false).await,
+        // A later row, or a replica that was left out, may still differ.
+        _ => {}
     }
     Comparison { nodes, left_out, rows, bytes, difference }
 }

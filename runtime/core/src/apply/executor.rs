@@ -99,16 +99,9 @@ pub enum ApplyFault {
     /// The machine's own storage could not be made durable.
     #[error("the state machine cannot persist")]
     Persist(#[source] ApplyError),
-    /// The group may have commands or rows that the machine would misread.
-    #[error(
-        "the state machine has version {version}, and the group needs {required} or later: start a newer program on this node"
-    )]
-    MachineTooOld {
-        /// The machine's.
-        version: u32,
-        /// What `Node::machine_version` has told a caller.
-        required: u32,
-    },
+    /// The machine is older than the group requires.
+    #[error(transparent)]
+    MachineTooOld(#[from] required_version::MachineTooOld),
     /// A row of the state is not what was written.
     #[error("the state is damaged: {0}")]
     Damaged(#[source] StorageError),
@@ -212,7 +205,7 @@ impl Executor {
         self.feed = self.state.reserved(|state| Feed::load(state))?;
         self.state.last_restore = self.feed.last_restore();
         let required = self.state.reserved(|state| required_version::load(state))?;
-        self.check_version(required)?;
+        required_version::check(&*self.machine, required)?;
         self.state.reported(self.machine.open(&self.state)).map_err(ApplyFault::Open)?;
         let applied = self.applied();
         self.own_durable = self.machine.own_storage().map(|own| own.durable());
@@ -235,13 +228,6 @@ impl Executor {
             Some(durable) if is_ahead(durable) => {
                 Err(ApplyFault::OwnStorageAhead { durable, applied })
             }
-            _ => Ok(()),
-        }
-    }
-
-    fn check_version(&self, required: u32) -> Result<(), ApplyFault> {
-        match self.machine.machine_version() {
-            version if version < required => Err(ApplyFault::MachineTooOld { version, required }),
             _ => Ok(()),
         }
     }
@@ -472,7 +458,7 @@ impl Executor {
                 .reserved(|state| self.sessions.admit(state, stamp, at, (is_atomic, unit)))?
         {
             if let Some(required) = required_version::of_unit(stamp, unit) {
-                self.check_version(required)?;
+                required_version::check(&*self.machine, required)?;
                 self.state.reserved(|state| required_version::raise(state, required))?;
             }
             return Ok(Some(outcome));

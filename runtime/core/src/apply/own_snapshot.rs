@@ -19,6 +19,7 @@ use bytes::{Buf, Bytes};
 
 use crate::apply::executor::Executor;
 use crate::apply::machine_state::MachineState;
+use crate::apply::required_version;
 use crate::error::panic_text;
 use crate::ids::{GroupId, LogIndex, Term};
 use crate::limits::STATE_KEY_RESERVED;
@@ -136,7 +137,15 @@ impl Import {
         is_cancelled: &dyn Fn() -> bool,
     ) -> Result<(Box<dyn GroupState>, StateFlush), ApplyError> {
         let (state, group) = (MachineState::new(self.group, state), self.group);
-        contained("destroy", || importer(&mut *new_machine())?.destroy())?;
+        let required = required_version::load(&*state.state)?;
+        contained("destroy", || {
+            let mut machine = new_machine();
+            importer(&mut *machine)?;
+            // An older machine might drop what it does not know, and the pieces are gone afterwards.
+            let checked = required_version::check(&*machine, required);
+            checked.map_err(|too_old| failed("import", too_old))?;
+            importer(&mut *machine)?.destroy()
+        })?;
         contained("import", || self.fill(&mut *new_machine(), &state, is_cancelled))?;
         let mut state = state.state;
         let (applied, applied_term) = state.applied();

@@ -6,17 +6,28 @@
 //!
 //! A unit that opens a session never reaches the machine. So releases that do not know this one pass over it, and ignore the row.
 //!
-//! Promise: the version never falls. An older machine neither opens such a state nor applies a later entry.
+//! Promise: an older machine neither opens nor imports such a state, nor applies a later entry. The version falls only with the state:
+//! by a restore or a recovery.
 
 use bytes::Bytes;
 use prost::Message;
 
 use crate::apply::rows::{self, Kind};
-use crate::ports::state_machine::{State, StateError};
+use crate::ports::state_machine::{State, StateError, StateMachine};
 use crate::proposals::stamp::{Client, Stamp};
 
 /// The session whose opening carries a version. No client's name begins like this.
 pub const SESSION: &str = "\0machine version";
+
+/// The group may have commands or rows that the machine would misread.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the state machine has version {version}, and the group needs {required} or later: start a newer program on this node"
+)]
+pub struct MachineTooOld {
+    version: u32,
+    required: u32,
+}
 
 #[derive(Message)]
 struct Row {
@@ -37,6 +48,11 @@ pub(super) fn of_unit(stamp: &Stamp, commands: &[&[u8]]) -> Option<u32> {
         }
         _ => None,
     }
+}
+
+pub(super) fn check(machine: &dyn StateMachine, required: u32) -> Result<(), MachineTooOld> {
+    let version = machine.machine_version();
+    if version < required { Err(MachineTooOld { version, required }) } else { Ok(()) }
 }
 
 pub(super) fn load(state: &dyn State) -> Result<u32, StateError> {

@@ -80,13 +80,9 @@ async fn prepared(parts: &Arc<NodeParts>) -> Outcome<Arc<Registry>> {
     starting.map_or(Ok(registry), |node| Err(Unavailable(format!("node {node} is still joining"))))
 }
 
-fn kind_of(restoration: &Restoration) -> &str {
-    restoration.topic().map_or("", |topic| topic.kind())
-}
-
 /// Why a group cannot be restored, if no member has its state machine.
 fn missing_machine(registry: &Registry, restoration: &Restoration) -> Option<String> {
-    let kind = kind_of(restoration);
+    let kind = restoration.kind();
     let unfit = registry.nodes_without(kind);
     let what =
         if kind.is_empty() { "groups without a topic".into() } else { format!("kind {kind:?}") };
@@ -103,10 +99,10 @@ fn fitted(
     let mut usages = metadata_calls::usages(parts);
     usages.retain(|node, _| is_connected(parts, *node));
     let full = usages.iter().filter(|(_, it)| it.disk.is_some_and(planner::is_too_full));
-    let unfit = registry.nodes_without(kind_of(&restoration));
+    let unfit = registry.nodes_without(restoration.kind());
     let nodes = RestoreNodes {
         running: registry.joined_members().filter(|node| is_connected(parts, *node)).collect(),
-        full: full.map(|(node, _)| *node).chain(unfit.clone()).collect(),
+        full: full.map(|(node, _)| *node).collect(),
     };
     let fitted = restoration.fitted(registry, &nodes, |rule, kept| {
         balancer::for_restore(registry, &usages, rule, kept, &unfit)

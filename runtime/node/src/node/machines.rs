@@ -11,7 +11,8 @@ use crate::node::Node;
 
 impl Node {
     /// The lowest [version](crate::StateMachine::machine_version) among all replicas of a group, learners and those being
-    /// added included. Works on any node that knows the group. It asks the registry and every replica, so keep the answer.
+    /// added included. Works on any node that knows the group. It asks the registry and every replica, so keep the answer
+    /// until the group is [restored or recovered](crate::GroupHandle::last_restore).
     ///
     /// **The group records the answer, and that cannot be undone:** from then on, a replica with an older machine is faulted before
     /// it applies anything. Below cluster version 7 nothing is recorded, and a warning is logged.

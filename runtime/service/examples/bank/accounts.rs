@@ -6,6 +6,7 @@ use std::ops::Bound::{Excluded, Included};
 
 use polyraft::typed::{Format, Json, Machine};
 use polyraft::{ApplyContext, ApplyError, State, TopicSpec};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// Raise it with each new command or field.
@@ -17,6 +18,9 @@ const OUTBOX_PAGE: usize = 100;
 pub fn topic() -> TopicSpec {
     TopicSpec::new("accounts", "bank").partitions(4).voters_max(5)
 }
+
+/// Where a debit is in its partition's log. It only rises, even across a restore.
+pub type Number = (u64, u32);
 
 /// `id` tells it from the other transfers of the account `from`.
 #[derive(Serialize, Deserialize)]
@@ -34,9 +38,9 @@ pub enum Command {
     /// Debits `from`, and puts the transfer into the outbox.
     Debit(Transfer),
     /// Credits the transfer with this number in the outbox of the partition `source`. Numbers come in order.
-    Credit { source: u32, number: u64, transfer: Transfer },
+    Credit { source: u32, number: Number, transfer: Transfer },
     /// Takes a transfer out of the outbox.
-    Delivered(u64),
+    Delivered(Number),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -49,7 +53,7 @@ pub enum Query {
 pub struct Answer {
     pub balance: u64,
     /// The oldest transfers, each with its number.
-    pub outbox: Vec<(u64, Transfer)>,
+    pub outbox: Vec<(Number, Transfer)>,
 }
 
 pub struct Accounts;
@@ -68,7 +72,7 @@ impl Machine for Accounts {
     fn apply(
         &mut self,
         state: &mut dyn State,
-        _: &ApplyContext,
+        at: &ApplyContext,
         command: Command,
     ) -> Result<(), ApplyError> {
         match command {
@@ -79,7 +83,7 @@ impl Machine for Accounts {
             }
             Command::Debit(transfer) => {
                 if is_first(state, &format!("debited/{:?}", (&transfer.from, &transfer.id)))? {
-                    debit(state, transfer)?;
+                    debit(state, (at.index.get(), at.sub_index), transfer)?;
                 }
             }
             Command::Credit { source, number, transfer } => {
@@ -113,25 +117,23 @@ impl Machine for Accounts {
 }
 
 /// A rejection undoes all that its command has written.
-fn debit(state: &mut dyn State, transfer: Transfer) -> Result<(), ApplyError> {
+fn debit(state: &mut dyn State, number: Number, transfer: Transfer) -> Result<(), ApplyError> {
     let key = balance_key(&transfer.from);
-    let left = get(state, &key)?.checked_sub(transfer.amount);
+    let left = get::<u64>(state, &key)?.checked_sub(transfer.amount);
     put(state, &key, left.ok_or_else(|| ApplyError::reject("the balance is too low"))?)?;
-    let number = get(state, "sent")? + 1;
-    put(state, "sent", number)?;
-    Ok(state.put(outbox_key(number).as_bytes(), Json::encode(&(number, transfer))?)?)
+    put(state, &outbox_key(number), (number, transfer))
 }
 
 fn deposit(state: &mut dyn State, account: &str, amount: u64) -> Result<(), ApplyError> {
     let key = balance_key(account);
-    let balance = get(state, &key)?.saturating_add(amount);
+    let balance = get::<u64>(state, &key)?.saturating_add(amount);
     put(state, &key, balance)
 }
 
 /// True once for each key.
 fn is_first(state: &mut dyn State, key: &str) -> Result<bool, ApplyError> {
-    let is_first = get(state, key)? == 0;
-    put(state, key, 1)?;
+    let is_first = !get::<bool>(state, key)?;
+    put(state, key, true)?;
     Ok(is_first)
 }
 
@@ -139,14 +141,21 @@ fn balance_key(account: &str) -> String {
     format!("balance/{account}")
 }
 
-fn outbox_key(number: u64) -> String {
-    format!("outbox/{number:020}")
+fn outbox_key((index, sub_index): Number) -> String {
+    format!("outbox/{index:020}/{sub_index:010}")
 }
 
-fn get(state: &dyn State, key: &str) -> Result<u64, ApplyError> {
-    state.get(key.as_bytes())?.map_or(Ok(0), |row| Json::decode(&row))
+fn get<T: Default + Serialize + DeserializeOwned>(
+    state: &dyn State,
+    key: &str,
+) -> Result<T, ApplyError> {
+    state.get(key.as_bytes())?.map_or_else(|| Ok(T::default()), |row| Json::decode(&row))
 }
 
-fn put(state: &mut dyn State, key: &str, value: u64) -> Result<(), ApplyError> {
+fn put<T: Serialize + DeserializeOwned>(
+    state: &mut dyn State,
+    key: &str,
+    value: T,
+) -> Result<(), ApplyError> {
     Ok(state.put(key.as_bytes(), Json::encode(&value)?)?)
 }

@@ -13,7 +13,7 @@ use polyraft::{
 };
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet};
 use tokio::time::{sleep, timeout};
 
 use super::settings::{Config, NoSettings};
@@ -30,6 +30,7 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(4);
 /// What a task gets beyond the listeners' own bound.
 const DRAIN_SLACK: Duration = Duration::from_millis(500);
 
+pub(super) type Panics = mpsc::Receiver<JoinError>;
 type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// What the service of a [`Program`](super::Program) gets of its running node. What it has started goes on after it is dropped.
@@ -51,16 +52,18 @@ struct Port {
 }
 
 impl<S: 'static> Context<S> {
+    /// The receiver gets the panic of a task, if there is one.
     pub(super) fn new(
         server: &mut Server,
         config: Arc<Config<S>>,
         socket: Option<TcpListener>,
         tls: Option<Arc<ClientTls>>,
-    ) -> Self {
+    ) -> (Self, Panics) {
+        let (panicked, panics) = mpsc::channel(1);
         let ((tasks, spawned), (running, stopping)) =
             (mpsc::unbounded_channel(), watch::channel(()));
         let stopped = server.host().stopped();
-        server.host().spawn(run_tasks(spawned, async move {
+        server.host().spawn(run_tasks(spawned, panicked, async move {
             stopped.await;
             drop(running);
         }));
@@ -71,7 +74,7 @@ impl<S: 'static> Context<S> {
         let (node, admin_routes) = (server.node().clone(), server.admin_routes());
         let context = Self { node, config, admin_routes, port, tasks, stopping };
         context.refuse("its service is starting");
-        context
+        (context, panics)
     }
 
     /// The node.
@@ -141,7 +144,8 @@ impl<S: 'static> Context<S> {
         self.admin_routes.clone()
     }
 
-    /// Runs a task that a stop waits for, for 8 s after [`Self::stopped`]. A panic in it is logged, and ends only the task.
+    /// Runs a task that a stop waits for, for 8 s after [`Self::stopped`]. A panic in it stops the node, so a task that clients
+    /// depend on should panic, and not return, when it fails.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         // After the stop nothing runs any more.
         let _ = self.tasks.send(Box::pin(task));
@@ -209,12 +213,17 @@ fn may_pass(error: &TopicError) -> bool {
 }
 
 /// Runs the tasks that come until `stopped`, and then waits for them.
-async fn run_tasks(mut spawned: mpsc::UnboundedReceiver<Task>, stopped: impl Future<Output = ()>) {
+async fn run_tasks(
+    mut spawned: mpsc::UnboundedReceiver<Task>,
+    panicked: mpsc::Sender<JoinError>,
+    stopped: impl Future<Output = ()>,
+) {
     let (mut tasks, mut stopped) = (JoinSet::new(), std::pin::pin!(stopped));
     loop {
         tokio::select! {
             Some(task) = spawned.recv() => drop(tasks.spawn(task)),
-            Some(_) = tasks.join_next() => {}
+            // The first panic stops the node, and the log has the others.
+            Some(ended) = tasks.join_next() => drop(ended.map_err(|panic| panicked.try_send(panic))),
             () = &mut stopped => break,
         }
     }

@@ -143,7 +143,7 @@ impl Registry {
         self.layouts.get(&group).is_some_and(|layout| layout.is_leader_pinned)
     }
 
-    /// Whether the last comparison of a group has found replicas that differ, and no majority that agrees.
+    /// Whether a comparison has found that a group's replicas differ without a majority, and none has found all equal since.
     pub fn is_disputed(&self, group: GroupId) -> bool {
         self.layouts.get(&group).is_some_and(|layout| layout.is_disputed)
     }
@@ -239,7 +239,9 @@ impl Registry {
             LayoutCommand::EndRestore(groups) => self.end_restore(groups),
             LayoutCommand::ForgetRestore(groups) => self.forget_restore(groups),
             LayoutCommand::SetDisputed(group, is_disputed) => {
-                self.find(group)?;
+                if group != REGISTRY_GROUP {
+                    self.find(group)?;
+                }
                 self.change_layout(group, |layout| layout.is_disputed = is_disputed);
             }
             LayoutCommand::Pause => self.is_paused = true,

@@ -228,7 +228,9 @@ impl Registry {
         let is_free = |(other, record): &(&NodeId, &NodeRecord)| {
             **other != node && !nodes.contains(other) && record.state == NodeState::Member
         };
+        let unfit = self.nodes_unfit_for(id);
         let free = self.nodes.iter().filter(is_free).map(|(other, _)| *other);
+        let free = free.filter(|other| !unfit.contains(other));
         // The balancer replaces a learner once it can.
         let waits_for_none = is_forced || self.layout(id).learners.contains(&node);
         let free = free.filter(|other| !(waits_for_none && is_down(*other)));

@@ -38,7 +38,7 @@ pub struct Restoration {
 pub struct RestoreNodes {
     /// Those that have joined and answer.
     pub running: BTreeSet<NodeId>,
-    /// Those of them that should get no further replica, because of their disks or their programs.
+    /// Those of them whose disks should get no further replica.
     pub full: BTreeSet<NodeId>,
 }
 
@@ -135,6 +135,11 @@ impl Restoration {
         self.topic.as_ref()
     }
 
+    /// The kind of its topic; empty without one.
+    pub fn kind(&self) -> &str {
+        self.topic.as_ref().map_or("", |topic| &topic.kind)
+    }
+
     /// Its index, if it is a partition.
     pub fn index(&self) -> Option<u32> {
         PartitionName::parse(&self.name).map(|it| it.index)
@@ -224,7 +229,11 @@ impl Restoration {
                         && (existing.is_some() || !nodes.full.contains(node))
                 }
             };
-            self.replace_nodes(stays, refill);
+            let unfit = registry.nodes_without(self.kind());
+            self.replace_nodes(
+                |node, is_named| stays(node, is_named) && !unfit.contains(node),
+                refill,
+            );
         }
         if !is_newest {
             self.layout.voters_asked = 0;
