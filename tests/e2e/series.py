@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Goal: every panel and rule has its series when a real Prometheus scrapes a service that embeds polyraft.
 
-Method: Prometheus scrapes these admin addresses with the shipped rules. Each series that a query names must appear, but for those
+Method: Prometheus scrapes these admin addresses with the shipped rules. Each series that a dashboard or a rule names must appear, but for those
 of etcd's and Kafka's catalogues. Usage: tests/e2e/series.py ADDRESS...
 """
 
@@ -16,17 +16,16 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 PROMETHEUS = "127.0.0.1:24730"
-WAIT_S = 90
-NAME = r"\bpolyraft_[a-z0-9_]+"
+WAIT_S = 60
+# The names of recording rules have colons.
+NAME = r"(?<![\w:])polyraft_\w+(?![\w:])"
 
 
 def needed() -> set[str]:
-    dashboards = (ROOT / "grafana/dashboards").glob("*.json")
-    queries = [query for file in dashboards for query in re.findall(r'"expr": (".*")', file.read_text())]
-    queries += [file.read_text() for file in (ROOT / "grafana/rules").glob("*.yml")]
+    files = [*ROOT.glob("grafana/dashboards/*.json"), *ROOT.glob("grafana/rules/*.yml")]
     catalogues = [(ROOT / "runtime" / it / "src/metric_catalogue.rs").read_text() for it in ("etcd", "kafka")]
     others = set(re.findall(f'(?:Counter|Gauge|Histogram) "({NAME})"', "".join(catalogues)))
-    names = set(re.findall(NAME, " ".join(queries)))
+    names = set(re.findall(NAME, " ".join(file.read_text() for file in files)))
     return {name for name in names if not {name, re.sub("_(bucket|sum|count)$", "", name)} & others}
 
 

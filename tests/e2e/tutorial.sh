@@ -4,7 +4,7 @@
 # Needs: curl, jq, Python, Prometheus and the built example `bank`. With TUTORIAL=path or git it needs cargo and the registry of crates
 # instead of the example: the crate is then built outside of the repository, upgraded, and given a fault that chaos must find.
 # Usage: [TUTORIAL=path|git] tests/e2e/tutorial.sh PATH/TO/polyraft
-# shellcheck disable=SC2086,SC2154 # The page defines `admin`, which is several words, and `pid`.
+# shellcheck disable=SC2016,SC2086,SC2154 # The page defines `admin`, which is several words, and `pid`.
 set -euo pipefail
 # shellcheck source=tests/e2e/setup.sh
 source "$(dirname "$0")/setup.sh"
@@ -16,7 +16,7 @@ export CARGO_INCREMENTAL=0 URL="file://$root" PATH="$scratch/bin:$PATH"
 unset CARGO_TARGET_DIR
 mkdir "$scratch/bin" && ln -s "$POLYRAFT" "$scratch/bin/polyraft" && ln -s "$root" "$scratch/polyraft"
 cd "$scratch"
-trap 'echo "FAILED: $BASH_COMMAND"; tail -n 5 node-*.log' ERR
+trap 'echo "FAILED: $BASH_COMMAND"; tail -n 5 node-*.log; [[ -z "${workload:-}" ]] || kill "$workload"' ERR
 set -E
 
 # follow HEADING NUMBER: a command before `&&` must not fail either.
@@ -35,6 +35,11 @@ refuses() {
         return 1
     fi
     grep -F -- "$1" said || { cat said && return 1; }
+}
+
+# shows PORT/PATH TEXT: within a minute, the page has this.
+shows() {
+    timeout 60 bash -c 'until curl -s "127.0.0.1:$0" | grep -F -- "$1"; do sleep 0.2; done' "$@"
 }
 
 make_crate() {
@@ -121,10 +126,34 @@ check_other_program() {
     polyraft inspect data-3 --verify
     sed '/^\[server.service\]/,$d' node-3.toml >node-9.toml
     start ../bin/polyraft 9
-    timeout 60 bash -c 'until curl -s 127.0.0.1:24723/readyz | grep "no state machine for kind"; do sleep 0.2; done'
+    shows 24723/readyz 'no state machine for kind'
     stop 9
     start bank-1 3
     polyraft cluster check --wait 2m $admin
+}
+
+# Some series exist only on a node that has taken a fault.
+check_series() {
+    stop 3
+    (umask 077 && head -c 24 /dev/urandom | base64 >chaos-token)
+    ./bank-1 node --config node-3.toml --chaos --chaos-token-file chaos-token 2>>node-3.log &
+    pid[3]="$!"
+    ask -H "Authorization: Bearer $(<token)" --json '{"kind":"link","peer":1,"direction":"out","delay":"1ms"}' 127.0.0.1:24723/chaos/faults
+    "$root/tests/e2e/series.py" 127.0.0.1:2472{1,2,3}
+}
+
+# A node whose topic is gone says so. One whose topic does not fit keeps running, so that an operator can mend that.
+check_a_wrong_topic() {
+    polyraft topic delete accounts --yes $admin
+    shows 24721/readyz/bank 'does not exist'
+    refuses 'serves no client of kind "bank"' polyraft cluster check $admin
+    polyraft topic create accounts --partitions 2 $admin
+    stop 1
+    start bank-1 1
+    shows 24721/readyz/bank 'has 2 partitions, not 4'
+    polyraft cluster restore backups --replace --yes $admin
+    for n in 1 2 3; do ask "127.0.0.1:2472$n/readyz/bank"; done
+    ask 127.0.0.1:24711/accounts/ada | grep -x 70
 }
 
 check_recovery() {
@@ -140,7 +169,7 @@ check_recovery() {
 check_rollback() {
     stop 3
     start bank-1 3
-    timeout 60 bash -c 'until curl -s 127.0.0.1:24723/readyz | grep "the group needs 2"; do sleep 0.2; done'
+    shows 24723/readyz 'the group needs 2'
     ask 127.0.0.1:24711/accounts/bo | grep -x 30
 }
 
@@ -154,7 +183,7 @@ check_double_credit() {
 
 # under_load COMMAND...: the books balance afterwards.
 under_load() {
-    local input workload
+    local workload
     exec {input}> >(CHAOS_CLIENTS=127.0.0.1:24711,127.0.0.1:24712,127.0.0.1:24713 exec ./workload.py >books 2>&1)
     workload="$!"
     # Nodes that are started meanwhile must not keep the workload's input open.
@@ -176,7 +205,8 @@ follow "Restore a backup" 1
 polyraft backup verify backups
 polyraft backup list backups
 polyraft cluster backup backups $admin
-under_load "$root/tests/e2e/series.py" 127.0.0.1:2472{1,2,3}
+under_load check_series
+check_a_wrong_topic
 check_recovery
 if [[ -n "$source" ]]; then
     under_load follow "Upgrade the machine" 1

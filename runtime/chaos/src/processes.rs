@@ -56,7 +56,7 @@ fn failed(node: u64, doing: &'static str) -> impl Fn(io::Error) -> ProcessError 
 #[derive(Debug, Default)]
 pub(crate) struct Binary {
     pub path: Option<PathBuf>,
-    /// Ends each node's file.
+    /// Follows the keys of `[server]` in each node's file.
     pub tables: String,
     /// Whether the files list the scenario's keyspaces.
     pub has_keyspaces: bool,
@@ -105,10 +105,10 @@ impl Processes {
         let mut layout = layout.map_err(failed(0, "finding a free port"))?;
         layout.groups = (1..=shape.keyspaces as u64).filter(|_| binary.has_keyspaces).collect();
         layout.tables = format!(
-            "[cluster.timing]\nheartbeat_interval = \"{}\"\nelection_timeout = \"{}\"\n{}",
+            "{}\n[cluster.timing]\nheartbeat_interval = \"{}\"\nelection_timeout = \"{}\"",
+            binary.tables,
             humantime::format_duration(shape.heartbeat),
-            humantime::format_duration(shape.election_timeout),
-            binary.tables
+            humantime::format_duration(shape.election_timeout)
         );
         let authority = CertificateAuthority::create(CLUSTER, Validity::default())?;
         authority.save(&layout.certs)?;

@@ -9,6 +9,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use polyraft::PartitionName;
+use polyraft_api::admin_client::{AdminError, Authorized, send};
+
 use super::audit::Audit;
 use super::chaos_report::{ChaosReport, Environment, Findings, Totals};
 use super::history::Operation;
@@ -70,7 +73,7 @@ pub enum ChaosError {
     #[error("the admin interface at {0} does not answer")]
     Unreachable(SocketAddr),
     /// The attached cluster is smaller than the scenario.
-    #[error("the scenario needs {asked} {what}, the cluster has {found}")]
+    #[error("the scenario needs {asked} {what}, the cluster has {found}{}", if *.what == "keyspaces" { "; another service needs a workload of its own" } else { "" })]
     TooFew {
         /// Of what.
         what: &'static str,
@@ -82,6 +85,14 @@ pub enum ChaosError {
     /// The cluster does not serve, before anything was done to it.
     #[error("the cluster does not serve: {0}")]
     NotServing(Violation),
+    /// A node of the attached cluster does not inject faults for this token.
+    #[error("the node at {admin} takes no faults: start it with --chaos, and give its token")]
+    TakesNoFaults {
+        /// Its admin interface.
+        admin: SocketAddr,
+        /// Its answer.
+        source: AdminError,
+    },
     /// A process has ended, or has not opened its admin interface.
     #[error("node {node} has not started; its output ends with:\n{output}")]
     NotStarted {
@@ -219,6 +230,12 @@ impl Stage {
         let (mut nodes, token) = (Vec::new(), token.unwrap_or_default());
         for (admin, client) in &attached.addresses {
             let report = report(*admin, &token).await.ok_or(ChaosError::Unreachable(*admin))?;
+            if scenario.needs_injection() {
+                let request =
+                    Authorized { method: "GET", path: "/chaos/faults", token: &token, body: "" };
+                let listed = send(&admin.to_string(), request).await;
+                listed.map_err(|source| ChaosError::TakesNoFaults { admin: *admin, source })?;
+            }
             nodes.push(NodeAddresses { node: report.node, client: *client, admin: *admin });
         }
         let asked = scenario.cluster.nodes as usize;
@@ -259,7 +276,9 @@ impl Stage {
         let admin = self.nodes[0].admin;
         let deadline = tokio::time::Instant::now() + START_MAX;
         loop {
-            let report = report(admin, &self.token).await.ok_or(ChaosError::Unreachable(admin))?;
+            let mut report =
+                report(admin, &self.token).await.ok_or(ChaosError::Unreachable(admin))?;
+            report.groups.retain(|group| is_keyspace(&group.name));
             let found = report.groups.len();
             if found >= asked {
                 let named = report.groups.into_iter().map(|group| (group.group, group.name));
@@ -271,6 +290,10 @@ impl Stage {
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
         }
     }
+}
+
+fn is_keyspace(name: &str) -> bool {
+    PartitionName::parse(name).map_or(!name.starts_with("__"), |it| it.kind == "keyspace")
 }
 
 pub(crate) fn environment(plan: &ChaosPlan) -> Environment {

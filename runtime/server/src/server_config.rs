@@ -9,6 +9,7 @@ use polyraft_etcd::{Bounds, PROGRESS_INTERVAL};
 use polyraft_kafka::KafkaSettings;
 use polyraft_service::access::AdminAccessConfig;
 use polyraft_service::listener::client_tls::ClientTlsConfig;
+use polyraft_service::server_keys::{client_tls, client_urls, default_admin_listen};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -208,15 +209,6 @@ pub struct EndpointConfig {
     pub client_urls: BTreeMap<String, String>,
 }
 
-fn client_tls<'de, D: Deserializer<'de>>(from: D) -> Result<Option<ClientTlsConfig>, D::Error> {
-    match Option::<ClientTlsConfig>::deserialize(from)? {
-        Some(ClientTlsConfig { ca: None, crl: Some(_), .. }) => {
-            Err(D::Error::custom("crl needs ca beside it: whose lists they are"))
-        }
-        tls => Ok(tls),
-    }
-}
-
 fn default_answer_bytes() -> u64 {
     Bounds::DEFAULT.answer_bytes_max
 }
@@ -273,19 +265,6 @@ fn progress_interval<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::
 
 fn default_client_listen() -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], 2379))
-}
-
-fn default_admin_listen() -> SocketAddr {
-    SocketAddr::from(([127, 0, 0, 1], 2381))
-}
-
-/// URLs by the ids of their nodes.
-fn client_urls<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeMap<String, String>, D::Error> {
-    let urls = BTreeMap::<String, String>::deserialize(from)?;
-    match urls.keys().find(|key| !key.parse::<u64>().is_ok_and(|id| id > 0)) {
-        Some(key) => Err(D::Error::custom(format!("{key:?} is not a node id"))),
-        None => Ok(urls),
-    }
 }
 
 #[cfg(test)]

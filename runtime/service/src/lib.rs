@@ -29,6 +29,7 @@ pub mod otlp;
 pub mod process;
 mod program;
 pub mod server;
+pub mod server_keys;
 pub mod systemd;
 
 pub use access::AccessRole;

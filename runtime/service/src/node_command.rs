@@ -25,6 +25,7 @@ pub use self::chaos_args::ChaosArgs;
 use self::review::{Finding, Severity};
 use self::signals::ReloadSignals;
 pub use self::signals::StopSignals;
+pub(crate) use self::signals::force_at_second_signal;
 use crate::access::{Access, AdminAccessConfig};
 use crate::otlp::{Otlp, OtlpError};
 use crate::process::output::{complain, say};
@@ -217,6 +218,11 @@ fn check<A: Application>(
     findings: Vec<Finding>,
 ) -> Vec<String> {
     say(config.to_toml(settings).trim_end());
+    if let Err(error) = toml::Value::try_from(settings) {
+        complain(&format!(
+            "warning: the table [server] is not shown, since TOML cannot hold it: {error}"
+        ));
+    }
     let mut problems: Vec<_> = config.check_certificates().iter().map(ReloadError::told).collect();
     problems.extend(A::check_files(settings));
     let (admin_listen, access) = A::admin(settings);

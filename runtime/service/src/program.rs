@@ -5,7 +5,9 @@
 //! ```
 
 mod context;
+mod refusals;
 mod settings;
+mod supervision;
 
 use std::net::SocketAddr;
 use std::process::ExitCode;
@@ -17,14 +19,17 @@ use metrics_exporter_prometheus::{BuildError, PrometheusHandle};
 use polyraft::{GroupSpec, NoMachine, Node, NodeConfig, StateMachine, with_causes};
 
 pub use self::context::Context;
-use self::context::Panics;
+use self::refusals::{Need, Refusals};
 use self::settings::ServerTable;
 pub use self::settings::{Config, NoSettings};
+use self::supervision::Supervision;
 use crate::access::{AccessRole, AdminAccessConfig};
 use crate::host::{Host, Machines, Service};
 use crate::listener::client_tls::ClientTls;
 use crate::node_command::review::{self, Finding, Severity};
-use crate::node_command::{self, Application, BoxError, LOG_TARGET, NodeArgs, NodeError};
+use crate::node_command::{
+    self, Application, BoxError, LOG_TARGET, NodeArgs, NodeError, force_at_second_signal,
+};
 use crate::otlp::Otlp;
 use crate::process::entry::{self, LogFormat};
 use crate::process::{huge_pages, output, recorder};
@@ -160,7 +165,7 @@ impl<S: Settings> Program<S> {
     /// The exit code is 0 after a signal, 1 after an error, which is printed, and 2 for a wrong command line.
     ///
     /// # Panics
-    /// Within a tokio runtime, or if `service` does.
+    /// Within a tokio runtime.
     pub fn main(self, service: impl AsyncFnOnce(Context<S>) -> Result<(), BoxError>) -> ExitCode {
         let (name, command) = (self.name, Cli::command().name(self.name));
         let matches = self.version.into_iter().fold(command, clap::Command::version).get_matches();
@@ -177,7 +182,7 @@ impl<S: Settings> Program<S> {
 
     /// Runs a node until SIGTERM or SIGINT, for a program with its own command line, log and runtime. Once per process.
     ///
-    /// `service` is called once the node runs. It must not block. After `Ok` the node goes on; an error stops it. At a stop, the
+    /// `service` is called once the node runs. It must not block. After `Ok` the node goes on; an error or a panic stops it. At a stop, the
     /// future is dropped once the node has transferred its leaderships.
     ///
     /// # Errors
@@ -190,6 +195,7 @@ impl<S: Settings> Program<S> {
         args: NodeArgs,
         service: impl AsyncFnOnce(Context<S>) -> Result<(), BoxError>,
     ) -> Result<(), ProgramError> {
+        force_at_second_signal().map_err(|error| ProgramError(error.into()))?;
         let ended = node_command::run(WithService { program: self, service }, args).await;
         ended.map_err(|error| match error {
             NodeError::Application(error) => error,
@@ -220,11 +226,17 @@ impl<S: Settings> Program<S> {
         self
     }
 
-    fn services(self, config: &Arc<Config<S>>) -> Vec<Box<dyn Service>> {
+    /// With `awaits_server`, each refuses its clients from its start on.
+    fn services(
+        self,
+        config: &Arc<Config<S>>,
+        awaits_server: Option<&Refusals>,
+    ) -> Vec<Box<dyn Service>> {
         let mut admin_routes = self.admin_routes;
         let service = |(kind, version, factory)| -> Box<dyn Service> {
             let admin_routes = std::mem::take(&mut admin_routes);
-            Box::new(Kind { kind, version, factory, config: config.clone(), admin_routes })
+            let (config, awaits_server) = (config.clone(), awaits_server.cloned());
+            Box::new(Kind { kind, version, factory, config, admin_routes, awaits_server })
         };
         self.kinds.into_iter().map(service).collect()
     }
@@ -237,6 +249,7 @@ struct Kind<S> {
     factory: Factory<S>,
     config: Arc<Config<S>>,
     admin_routes: Vec<AdminRoutes>,
+    awaits_server: Option<Refusals>,
 }
 
 impl<S: Settings> Service for Kind<S> {
@@ -254,6 +267,14 @@ impl<S: Settings> Service for Kind<S> {
     }
 
     fn start(self: Box<Self>, host: &mut Host, _: Option<&Otlp>) {
+        if let Some(refusals) = self.awaits_server.filter(|_| !self.kind.is_empty()) {
+            refusals.set(
+                &host.node,
+                self.kind,
+                Need::Server,
+                Some("its service is starting".into()),
+            );
+        }
         for (needs, routes) in self.admin_routes {
             host.add_admin_routes(needs, routes(host.node.clone()));
         }
@@ -310,15 +331,9 @@ impl<S: Settings, F: AsyncFnOnce(Context<S>) -> Result<(), BoxError>> Applicatio
         process: Process<'_>,
     ) -> Result<(Server, impl Future<Output = ProgramError>), ProgramError> {
         let Self { program, service } = self;
-        let (server, (context, mut panics)) =
+        let (server, (context, supervision)) =
             start(program, node, table, process).await.map_err(ProgramError)?;
-        let failed = async move {
-            tokio::select! {
-                Err(error) = service(context) => ProgramError(error),
-                Some(panic) = panics.recv() => ProgramError(panic.into()),
-                else => std::future::pending().await,
-            }
-        };
+        let failed = async { ProgramError(supervision.run(service(context)).await) };
         Ok((server, failed))
     }
 }
@@ -328,13 +343,14 @@ async fn start<S: Settings>(
     node: NodeConfig,
     table: ServerTable<S>,
     process: Process<'_>,
-) -> Result<(Server, (Context<S>, Panics)), BoxError> {
+) -> Result<(Server, (Context<S>, Supervision)), BoxError> {
     let ServerTable { client_listen, client_urls, client_tls, admin_listen, admin_access, service } =
         table;
     let tls = client_tls.as_ref().map(ClientTls::load).transpose()?.map(Arc::new);
     let port = client_listen.map(|address| server::listen("clients", address)).transpose()?;
     let config = Arc::new(Config { node: node.clone(), service, client_urls });
-    let (admin, services) = ((admin_listen, &admin_access), program.services(&config));
+    let (admin, refusals) = ((admin_listen, &admin_access), Refusals::default());
+    let services = program.services(&config, port.is_some().then_some(&refusals));
     let mut server =
         Server::start(node, admin, services, Vec::from_iter(tls.clone()), process).await?;
     tracing::info!(
@@ -345,6 +361,7 @@ async fn start<S: Settings>(
         admin = %server.admin_address(),
         "serving"
     );
-    let context = Context::new(&mut server, config, port.map(|(socket, _)| socket), tls);
+    let context =
+        Context::new(&mut server, (config, refusals), port.map(|(socket, _)| socket), tls);
     Ok((server, context))
 }

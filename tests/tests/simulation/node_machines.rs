@@ -4,17 +4,19 @@
 //! Method: scripted runs in virtual time, with nodes that are restarted as other programs.
 
 use std::collections::BTreeSet;
+use std::io::Read;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use polyraft::backup::{self, BackupOptions, RestoreOptions};
 use polyraft::{
-    ApplyContext, ApplyError, Bytes, GroupId, Health, MetadataError, Node, NodeId, RegistryRefusal,
-    Response, State, StateMachine, TopicSpec,
+    ApplyContext, ApplyError, Bytes, GroupId, Health, LogIndex, MetadataError, NoMachine, Node,
+    NodeId, OwnStorage, RegistryRefusal, Response, State, StateMachine, TopicSpec,
 };
 use polyraft_service::cluster::cluster_view::ClusterView;
 use polyraft_tests::harness::memory_node::{
-    MemoryCluster, MemoryOptions, Threads, settings, simulate, wait_until,
+    MemoryCluster, MemoryOptions, NodeRemains, Threads, settings, simulate, wait_until,
 };
 use tokio::time::sleep;
 
@@ -43,6 +45,69 @@ impl StateMachine for Register {
 
     fn query(&self, state: &dyn State, _: &[u8]) -> Result<Bytes, ApplyError> {
         Ok(state.get(b"last")?.unwrap_or_default())
+    }
+}
+
+/// Storage of a machine's own, which holds nothing but its index. Clones share it.
+#[derive(Clone, Default)]
+struct Stored {
+    version: u32,
+    durable: Arc<AtomicU64>,
+    imports: Arc<AtomicU64>,
+}
+
+impl StateMachine for Stored {
+    fn machine_version(&self) -> u32 {
+        self.version
+    }
+
+    fn apply(
+        &mut self,
+        _: &mut dyn State,
+        _: &ApplyContext,
+        _: &[u8],
+    ) -> Result<Response, ApplyError> {
+        Ok(Response::Accepted(Bytes::new()))
+    }
+
+    fn query(&self, _: &dyn State, _: &[u8]) -> Result<Bytes, ApplyError> {
+        Ok(Bytes::new())
+    }
+
+    fn own_storage(&mut self) -> Option<&mut dyn OwnStorage> {
+        Some(self)
+    }
+}
+
+impl OwnStorage for Stored {
+    fn durable(&self) -> LogIndex {
+        LogIndex::new(self.durable.load(Relaxed))
+    }
+
+    fn begin(&mut self) {}
+
+    fn rollback(&mut self) {}
+
+    fn persist(&mut self, applied: LogIndex) -> Result<(), ApplyError> {
+        self.durable.store(applied.get(), Relaxed);
+        Ok(())
+    }
+
+    fn supports_snapshots(&self) -> bool {
+        true
+    }
+
+    fn export(&self) -> Result<Box<dyn Read + Send>, ApplyError> {
+        Ok(Box::new(&b"rows"[..]))
+    }
+
+    fn import(&mut self, _: &mut dyn Read) -> Result<(), ApplyError> {
+        self.imports.fetch_add(1, Relaxed);
+        Ok(())
+    }
+
+    fn destroy(&mut self) -> Result<(), ApplyError> {
+        self.persist(LogIndex::ZERO)
     }
 }
 
@@ -122,6 +187,32 @@ fn new_partitions_and_moves_leave_out_a_node_without_the_kind() {
             assert!(matches!(refused, MetadataError::NoMachine { .. }), "{refused}");
         }
         assert!(cluster.nodes.iter().all(|it| it.api.unready().is_empty()));
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_group_on_every_node_stays_off_a_node_that_joins_without_its_machine() {
+    simulate(async {
+        let mut cluster = start(&[("", 0); 3]).await;
+        let node = cluster.node(1).api.clone();
+        let group = node.add_group("everywhere", []).await.unwrap();
+        node.add_node(NodeId::new(4), "node-4:1").await.unwrap();
+        cluster.options.settings.profile.machines = [("bank".to_owned(), 1)].into();
+        cluster.options.service = Arc::new(|_| Some(Box::new(NoMachine::new("only a bank"))));
+        cluster.list(4);
+        cluster.restart(4, NodeRemains::default());
+        cluster.node(4).started().await.ready(DEADLINE).await.expect("it has no faulted replica");
+        wait_until("the group", DEADLINE, || {
+            let metadata = node.metadata();
+            let record = &metadata.groups()[&group];
+            metadata.labels(NodeId::new(4)).is_some()
+                && record.is_settled
+                && record.replicas.len() == 3
+        })
+        .await;
+        assert_eq!(hosts(&node, &[group]), [1, 2, 3].into());
+        drop(node);
         cluster.stop().await;
     });
 }
@@ -207,6 +298,26 @@ fn a_backup_keeps_the_version_and_is_refused_where_its_kind_is_unknown() {
         let refused = polyraft::with_causes(&refused);
         assert!(refused.contains("the group needs 2"), "{refused}");
         older.stop().await;
+    });
+}
+
+#[test]
+fn an_older_machine_imports_no_snapshot_into_its_own_storage() {
+    simulate(async {
+        let storages = [2, 2, 1].map(|version| Stored { version, ..Stored::default() });
+        let (mut options, own) = (MemoryOptions::new(Threads::One, 1), storages.clone());
+        options.machine = Arc::new(move |node, _| Box::new(own[node.get() as usize - 1].clone()));
+        let cluster = MemoryCluster::start(3, options);
+        let node = cluster.node(1).started().await;
+        node.ready(DEADLINE).await.expect("nothing has failed");
+        let group = node.add_group("stored", [NodeId::new(1)]).await.unwrap();
+        assert_eq!(node.machine_version(group).await, Ok(2));
+        node.move_group(group, [1, 2, 3].map(NodeId::new)).await.unwrap();
+        is_too_old(&cluster, 3, group).await;
+        let imports = |at: usize| storages[at].imports.load(Relaxed);
+        wait_until("the newer machine's import", DEADLINE, || imports(1) == 1).await;
+        assert_eq!(imports(2), 0);
+        cluster.stop().await;
     });
 }
 

@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
 
+use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::Command;
 
 use super::{Target, Workload, WorkloadError};
@@ -15,7 +16,7 @@ use crate::nodes::NodeAddresses;
 /// Of the command's output, in a verdict.
 const TAIL_BYTES: u64 = 1_000;
 
-/// A program that is run without a shell.
+/// A program that is run without a shell. No process of its group outlives the run.
 ///
 /// | it gets | |
 /// |---|---|
@@ -63,8 +64,9 @@ impl CommandWorkload {
             .stdin(Stdio::piped())
             .stdout(log.try_clone()?)
             .stderr(log.try_clone()?)
-            .kill_on_drop(true)
+            .process_group(0)
             .spawn()?;
+        let _group = ProcessGroup(child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)));
         // `wait` would close it.
         let input = child.stdin.take();
         tokio::select! {
@@ -76,6 +78,16 @@ impl CommandWorkload {
         log.seek(SeekFrom::Start(log.metadata()?.len().saturating_sub(TAIL_BYTES)))?;
         log.take(TAIL_BYTES).read_to_end(&mut tail)?;
         Ok((status, String::from_utf8_lossy(&tail).trim().to_owned()))
+    }
+}
+
+/// The command and all that it has started. They are killed when this is dropped.
+struct ProcessGroup(Option<Pid>);
+
+impl Drop for ProcessGroup {
+    fn drop(&mut self) {
+        // It fails if all have ended.
+        let _ = self.0.map(|group| kill_process_group(group, Signal::KILL));
     }
 }
 

@@ -1,5 +1,6 @@
 //! Delivery: the leader of each partition has the other partitions credit what is in its outbox.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use polyraft::{LeaderGuard, TopicHandle};
@@ -20,13 +21,20 @@ async fn deliver(topic: &TopicHandle, leader: LeaderGuard, source: u32) -> Resul
     let own = leader.group().typed::<Accounts>();
     loop {
         let outbox = own.read_stale(&Query::Outbox).await?.outbox;
-        if outbox.is_empty() {
+        let delivered =
+            Vec::from_iter(outbox.iter().map(|(number, _)| Command::Delivered(*number)));
+        if delivered.is_empty() {
             tokio::time::sleep(POLL_INTERVAL).await;
+            continue;
         }
+        let mut credits = BTreeMap::<u32, Vec<Command>>::new();
         for (number, transfer) in outbox {
-            let target = topic.partition_for(&transfer.to)?.typed::<Accounts>();
-            target.propose(&Command::Credit { source, number, transfer }).await?;
-            own.propose(&Command::Delivered(number)).await?;
+            let target = credits.entry(topic.index_for(&transfer.to)).or_default();
+            target.push(Command::Credit { source, number, transfer });
         }
+        for (index, credits) in credits {
+            topic.partition(index)?.typed::<Accounts>().propose_atomic(&credits).await?;
+        }
+        own.propose_atomic(&delivered).await?;
     }
 }

@@ -16,6 +16,7 @@ struct Settings {
 
 fn main() -> std::process::ExitCode {
     Program::new("bank")
+        .version(env!("CARGO_PKG_VERSION"))
         .kind("bank", accounts::VERSION, |_, _| Typed(accounts::Accounts))
         .admin_routes(AccessRole::Operate, routes::for_operators)
         .main(async |mut context: Context<Settings>| {

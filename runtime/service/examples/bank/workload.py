@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """The bank's workload for `polyraft chaos run`: transfers until the standard input ends, then a check of every balance.
 
-Exit code 0: the books balance. 1: they do not, or the bank does not answer any more.
+Exit code 0: the books balance. 1: they do not, or the bank does not answer any more. 2: the bank refuses this workload.
 """
 
 import http.client
@@ -40,6 +40,9 @@ class Client:
                 answer = response.read().decode()
                 if response.status == 200:
                     return answer
+                if response.status == 400:
+                    print(f"the workload does not fit the bank's settings: {answer}")
+                    sys.exit(2)
                 if response.status != 503:
                     sys.exit(f"{method} {path}: {response.status} {answer}")
             except (OSError, http.client.HTTPException) as error:

@@ -79,6 +79,9 @@ pub struct HealthView {
     /// The groups whose replicas differ without a majority, by title.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disputed: Vec<String>,
+    /// Why that node refuses the clients of a kind that has no group, by kind.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub unserved: BTreeMap<String, String>,
 }
 
 /// Whether and how one node runs.
@@ -188,6 +191,14 @@ pub fn out_of_service(node: &Node) -> Option<String> {
         Some(why) => Some(format!("node {id} is fenced: {why}")),
         None => node.is_removed().then(|| format!("the cluster has removed node {id}")),
     }
+}
+
+/// Where a kind has groups, their outages show a refusal.
+fn unserved(node: &Node) -> BTreeMap<String, String> {
+    let metadata = node.metadata();
+    let kinds = node.config().machines().map(|(kind, _)| kind);
+    let without = kinds.filter(|kind| metadata.topics().all(|topic| topic.kind() != *kind));
+    without.filter_map(|kind| Some((kind.to_owned(), node.fitness().refusal(kind)?))).collect()
 }
 
 fn disputed(health: &ClusterHealth) -> Vec<String> {
@@ -336,6 +347,7 @@ impl HealthView {
             keyspaces,
             lost: health.lost_partitions(),
             disputed: disputed(health),
+            unserved: unserved(node),
             deleting: deleted.map(|(id, record)| (id.get(), holders(record))).collect(),
             ..own
         }
@@ -443,7 +455,7 @@ impl HealthView {
         lost.chain(troubled.into_iter().map(sentence)).collect()
     }
 
-    /// Lines on the faulty links and disks of running nodes, and on replicas that differ; empty if there are none.
+    /// Lines on the faulty links and disks of running nodes, on replicas that differ and on services without groups; empty if there are none.
     pub fn node_troubles(&self) -> String {
         let links = self.faulty_links.iter();
         let mut text = wording::lines(links.map(|(a, b)| format!("between nodes {a} and {b}")));
@@ -453,6 +465,9 @@ impl HealthView {
         text += &self.unheard_line();
         if !self.stalled.is_empty() {
             text += &format!("a disk is stalled or full on {}\n", wording::nodes(&self.stalled));
+        }
+        for (kind, why) in &self.unserved {
+            text += &format!("node {} serves no client of kind {kind:?}: {why}\n", self.node);
         }
         if !self.disputed.is_empty() {
             text += "replicas differ, and no majority agrees: see `polyraft cluster compare`\n";

@@ -49,11 +49,36 @@ impl StopSignals {
     pub fn force_from_now_on(mut self) {
         tokio::spawn(async move {
             self.next().await;
-            output::complain("stopping by force");
-            output::finish();
-            std::process::exit(FORCED);
+            force();
         });
     }
+}
+
+/// The second signal from now on ends the process, even if a service's code blocks all other threads that listen.
+pub(crate) fn force_at_second_signal() -> io::Result<()> {
+    let (listens, has_listened) = std::sync::mpsc::channel();
+    let listen = move || {
+        tokio::runtime::Builder::new_current_thread().enable_io().build()?.block_on(async {
+            let mut signals = StopSignals::new()?;
+            let _ = listens.send(());
+            signals.next().await;
+            signals.next().await;
+            force()
+        })
+    };
+    let thread = std::thread::Builder::new().name("signals".into()).spawn(listen)?;
+    match has_listened.recv() {
+        Ok(()) => Ok(()),
+        Err(_) => thread
+            .join()
+            .unwrap_or_else(|_| Err(io::Error::other("the thread for signals has panicked"))),
+    }
+}
+
+fn force() -> ! {
+    output::complain("stopping by force");
+    output::finish();
+    std::process::exit(FORCED);
 }
 
 impl ReloadSignals {

@@ -1,6 +1,6 @@
 //! Context: what a program's service gets of its running node.
 //!
-//! Promise: until the service has taken its port, the node says that it refuses clients, and why.
+//! Promise: while the service lacks one of its topics, or has not taken its port, the node says that it refuses clients, and why.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -8,15 +8,16 @@ use std::time::Duration;
 
 use axum::Router;
 use polyraft::{
-    MetadataError, Node, PlacementError, RegistryError, RegistryRefusal, TopicError, TopicHandle,
-    TopicSpec, with_causes,
+    MetadataError, Node, PlacementError, TopicError, TopicHandle, TopicSpec, with_causes,
 };
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{sleep, timeout};
 
+use super::refusals::{Need, Refusals, kinds};
 use super::settings::{Config, NoSettings};
+use super::supervision::{Supervision, watch_thread};
 use crate::admin::starting;
 use crate::listener::client_tls::ClientTls;
 use crate::listener::{DRAIN_MAX, Listener};
@@ -27,10 +28,11 @@ use crate::server::Server;
 /// After the first failed attempt to get a topic. It doubles with each further one.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(250);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(4);
+/// Between two checks of a topic.
+const TOPIC_POLL: Duration = Duration::from_secs(1);
 /// What a task gets beyond the listeners' own bound.
 const DRAIN_SLACK: Duration = Duration::from_millis(500);
 
-pub(super) type Panics = mpsc::Receiver<JoinError>;
 type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// What the service of a [`Program`](super::Program) gets of its running node. What it has started goes on after it is dropped.
@@ -38,6 +40,7 @@ pub struct Context<S = NoSettings> {
     node: Node,
     config: Arc<Config<S>>,
     admin_routes: Router,
+    refusals: Refusals,
     /// `None` without `server.client_listen`, or once it is taken.
     port: Option<Port>,
     tasks: mpsc::UnboundedSender<Task>,
@@ -52,13 +55,12 @@ struct Port {
 }
 
 impl<S: 'static> Context<S> {
-    /// The receiver gets the panic of a task, if there is one.
     pub(super) fn new(
         server: &mut Server,
-        config: Arc<Config<S>>,
+        (config, refusals): (Arc<Config<S>>, Refusals),
         socket: Option<TcpListener>,
         tls: Option<Arc<ClientTls>>,
-    ) -> (Self, Panics) {
+    ) -> (Self, Supervision) {
         let (panicked, panics) = mpsc::channel(1);
         let ((tasks, spawned), (running, stopping)) =
             (mpsc::unbounded_channel(), watch::channel(()));
@@ -72,9 +74,13 @@ impl<S: 'static> Context<S> {
             Port { socket, tls, _refusing: refusing }
         });
         let (node, admin_routes) = (server.node().clone(), server.admin_routes());
-        let context = Self { node, config, admin_routes, port, tasks, stopping };
-        context.refuse("its service is starting");
-        (context, panics)
+        let ((beats, heard), watched) = (mpsc::channel(1), (node.clone(), refusals.clone()));
+        let refuse = move |why| watched.1.set_all(&watched.0, &Need::Thread, why);
+        server.host().until_stopped(watch_thread(heard, refuse));
+        (
+            Self { node, config, admin_routes, refusals, port, tasks, stopping },
+            Supervision { panics, beats },
+        )
     }
 
     /// The node.
@@ -87,32 +93,43 @@ impl<S: 'static> Context<S> {
         &self.config
     }
 
-    /// [`Node::ensure_topic`], repeated for as long as other nodes or a restore may mend its error. Each failure is logged.
+    /// [`Node::ensure_topic`], repeated for as long as other nodes, a restore or an operator may mend its error. Each failure is logged.
+    ///
+    /// `/readyz/KIND` fails meanwhile, and later whenever the topic is missing or does not fit. A deleted topic is created again only at
+    /// the next start of a node.
     ///
     /// # Errors
-    /// The program has no machine for the topic's kind, `spec` is wrong, or the topic of this name does not fit it.
+    /// The program has no machine for the topic's kind, or `spec` breaks a rule.
     ///
     /// # Cancellation
     /// Dropping the future is safe; the topic may be created all the same.
     pub async fn topic(&self, spec: TopicSpec) -> Result<TopicHandle, BoxError> {
         let (topic, kind) = (spec.name(), spec.kind());
-        if self.kinds().all(|known| known != kind) {
-            let known = Vec::from_iter(self.kinds());
+        if kinds(&self.node).all(|known| known != kind) {
+            let known = Vec::from_iter(kinds(&self.node));
             return Err(
                 format!("topic {topic:?} has kind {kind:?}; this program has {known:?}").into()
             );
         }
+        let refuse = {
+            let (node, refusals) = (self.node.clone(), self.refusals.clone());
+            let (kind, need) = (kind.to_owned(), Need::Topic(topic.to_owned()));
+            move |why: Option<String>| refusals.set(&node, &kind, need.clone(), why)
+        };
         let mut pause = RETRY_PAUSE_MIN;
-        loop {
+        let handle = loop {
             let error = match self.node.ensure_topic(spec.clone()).await {
-                Err(error) if may_pass(&error) => with_causes(&error),
-                outcome => return Ok(outcome?),
+                Err(error) if !is_wrong_spec(&error) => with_causes(&error),
+                outcome => break outcome?,
             };
             tracing::warn!(target: LOG_TARGET, topic, error, "the service waits for its topic");
-            self.refuse(&format!("its service waits for topic {topic:?}: {error}"));
+            refuse(Some(format!("its service waits for topic {topic:?}: {error}")));
             sleep(pause).await;
             pause = RETRY_PAUSE_MAX.min(2 * pause);
-        }
+        };
+        refuse(None);
+        self.spawn(watch_topic(handle.clone(), refuse, self.stopped()));
+        Ok(handle)
     }
 
     /// Serves `routes` on `server.client_listen` over HTTP/1.1 and HTTP/2, with `server.client_tls` if that is set. Returns at once.
@@ -127,7 +144,8 @@ impl<S: 'static> Context<S> {
         Ok(())
     }
 
-    /// The port of `server.client_listen`, for a server of the service's own. Run that with [`Self::spawn`].
+    /// The port of `server.client_listen`, for a server of the service's own. Run that with [`Self::spawn`]. From 5 s after
+    /// the start until this call, the port answers with HTTP's 503.
     ///
     /// # Errors
     /// As for [`Self::serve`]. Or the file has `server.client_tls`, which this port would ignore.
@@ -159,56 +177,47 @@ impl<S: 'static> Context<S> {
         }
     }
 
-    fn kinds(&self) -> impl Iterator<Item = &str> {
-        self.node.config().machines().map(|(kind, _)| kind).filter(|kind| !kind.is_empty())
-    }
-
-    /// Has the probes fail, if clients are expected and not served yet.
-    fn refuse(&self, why: &str) {
-        for kind in self.kinds().filter(|_| self.port.is_some()) {
-            self.node.fitness().set_refusal(kind, Some(why));
-        }
-    }
-
     fn take_port(&mut self) -> Result<Port, BoxError> {
         let port = self.port.take();
-        let port = port.ok_or("server.client_listen is not set, or its port is served already")?;
-        self.kinds().for_each(|kind| self.node.fitness().set_refusal(kind, None));
+        let port =
+            port.ok_or("the service needs a port: set server.client_listen, and serve it once")?;
+        self.refusals.set_all(&self.node, &Need::Server, None);
         Ok(port)
     }
 }
 
-/// Whether the start of other nodes, or the end of a restore, can mend the error.
-fn may_pass(error: &TopicError) -> bool {
-    use PlacementError::{
-        NoMajorityUp, NodesFull, TooFewDomains, TooFewNodes, TooFewNodesElsewhere, TooFewNodesIn,
-        UnknownDatacenter,
+/// Whether only another program can mend the error. A node that ended for any other could not take the operator's command that does.
+fn is_wrong_spec(error: &TopicError) -> bool {
+    use MetadataError::{
+        BadName, DuplicatePartition, MinInSync, PartitionCount, PartitionIndex, PinnedNodes,
+        Placement, TooLarge,
     };
-    match error {
-        TopicError::NoPartition { .. } | TopicError::Missing { .. } => true,
-        TopicError::Metadata(error) => matches!(
-            error,
-            MetadataError::Registry(RegistryError::Unavailable(_))
-                | MetadataError::Registry(RegistryError::Refused(
-                    RegistryRefusal::NotFounded
-                        | RegistryRefusal::NotRegistered(_)
-                        | RegistryRefusal::NotJoined(_)
-                        | RegistryRefusal::OlderNode(_)
-                        | RegistryRefusal::NoMachine(_)
-                ))
-                | MetadataError::NoMachine { .. }
-                | MetadataError::StaleEpoch { .. }
-                | MetadataError::Placement(
-                    NoMajorityUp { .. }
-                        | NodesFull { .. }
-                        | TooFewDomains { .. }
-                        | TooFewNodes { .. }
-                        | TooFewNodesElsewhere { .. }
-                        | TooFewNodesIn { .. }
-                        | UnknownDatacenter { .. }
-                )
-        ),
-        _ => false,
+    use PlacementError::{NoVoterToLead, Replicas, VotersInDatacenters};
+    let TopicError::Metadata(error) = error else { return false };
+    matches!(
+        error,
+        BadName { .. }
+            | TooLarge { .. }
+            | PartitionCount(_)
+            | MinInSync { .. }
+            | DuplicatePartition(_)
+            | PartitionIndex { .. }
+            | PinnedNodes { .. }
+            | Placement(Replicas { .. } | VotersInDatacenters { .. } | NoVoterToLead { .. })
+    )
+}
+
+/// Tells `refuse` whether the topic is there and fits. A single partition that is lost has signals of its own.
+async fn watch_topic(
+    topic: TopicHandle,
+    refuse: impl Fn(Option<String>),
+    stopped: impl Future<Output = ()>,
+) {
+    let mut stopped = std::pin::pin!(stopped);
+    while timeout(TOPIC_POLL, &mut stopped).await.is_err() {
+        let error =
+            topic.partition(0).err().filter(|it| !matches!(it, TopicError::NoPartition { .. }));
+        refuse(error.map(|error| error.to_string()));
     }
 }
 

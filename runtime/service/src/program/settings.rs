@@ -8,6 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::access::AdminAccessConfig;
 use crate::listener::client_tls::ClientTlsConfig;
+use crate::server_keys::{client_tls, client_urls, default_admin_listen};
 
 /// The settings of a program that has none.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
@@ -33,9 +34,9 @@ pub(super) struct ServerTable<S> {
     pub client_listen: Option<SocketAddr>,
     #[serde(default = "default_admin_listen", deserialize_with = "config_text::listen_address")]
     pub admin_listen: SocketAddr,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "client_urls")]
     pub client_urls: BTreeMap<String, String>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "client_tls")]
     pub client_tls: Option<ClientTlsConfig>,
     #[serde(default)]
     pub admin_access: AdminAccessConfig,
@@ -45,8 +46,4 @@ pub(super) struct ServerTable<S> {
 
 fn client_listen<'de, D: Deserializer<'de>>(from: D) -> Result<Option<SocketAddr>, D::Error> {
     config_text::listen_address(from).map(Some)
-}
-
-fn default_admin_listen() -> SocketAddr {
-    SocketAddr::from(([127, 0, 0, 1], 2381))
 }

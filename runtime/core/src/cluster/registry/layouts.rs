@@ -202,7 +202,9 @@ impl Registry {
         match command {
             LayoutCommand::SetProfile(node, profile) => {
                 self.node(node)?;
-                self.profiles.insert(node, profile);
+                if self.profiles.insert(node, profile).is_none() {
+                    self.keep_plain_groups_off(node);
+                }
                 let generation = self.revision + 1;
                 self.change_node(node, |record| record.generation = generation);
                 self.fit_topics();

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{REGISTRY_GROUP, Refusal, Registry};
+use super::{Placement, REGISTRY_GROUP, Refusal, Registry};
 use crate::cluster::topic::PartitionName;
 use crate::ids::{GroupId, NodeId};
 
@@ -54,6 +54,33 @@ impl Registry {
 
     pub(super) fn check_fit(&self, group: GroupId, nodes: BTreeSet<NodeId>) -> Result<(), Refusal> {
         refuse_any(&self.nodes_unfit_for(group), &nodes)
+    }
+
+    /// Pins the groups on every node to the other nodes, if `node` has just joined and cannot run them. It would block their changes.
+    pub(super) fn keep_plain_groups_off(&mut self, node: NodeId) {
+        let unfit = self.nodes_without("");
+        if !unfit.contains(&node) {
+            return;
+        }
+        let pinned = self.groups.iter().filter_map(|(group, record)| {
+            let is_everywhere =
+                record.placement == Placement::Everywhere && *group != REGISTRY_GROUP;
+            let has_replica = record.replicas.values().any(|replica| replica.node == node);
+            // A member that describes itself for the first time after an upgrade keeps what it has.
+            let is_new = !(has_replica && record.is_settled)
+                && record.first.iter().all(|it| it.node != node);
+            let mut nodes = self.nodes_of(record);
+            let is_pinned = is_everywhere
+                && is_new
+                && !record.is_removed
+                && nodes.remove(&node)
+                && !nodes.is_subset(&unfit);
+            is_pinned.then_some((*group, nodes))
+        });
+        for (group, nodes) in Vec::from_iter(pinned) {
+            self.change_group(group, |record| record.placement = Placement::Nodes(nodes));
+            self.plan(group);
+        }
     }
 
     fn nodes_below(&self, kind: &str, version: u32) -> BTreeSet<NodeId> {

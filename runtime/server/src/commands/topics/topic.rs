@@ -70,7 +70,7 @@ struct CreateArgs {
     /// How many partitions, 1 to 10,000.
     #[arg(long, value_name = "N", default_value_t = 1)]
     partitions: u32,
-    /// The service of its partitions. Default: keyspace.
+    /// The service of its partitions. Default: keyspace, or the only kind of an embedding program.
     #[arg(long)]
     kind: Option<String>,
     /// Keep a partition on these nodes, as in 0=1,2,3. The first one leads. May be repeated.

@@ -1,0 +1,49 @@
+//! Refusals: why a program's service cannot serve its clients now. The probes and `cluster check` show them.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use polyraft::Node;
+
+/// What a service may lack. The first is the one that is shown.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Need {
+    /// A thread that is not blocked.
+    Thread,
+    /// The topic of this name.
+    Topic(String),
+    /// A server on its port for clients.
+    Server,
+}
+
+/// By kind. Clones share them.
+#[derive(Clone, Default)]
+pub(super) struct Refusals(Arc<Mutex<BTreeMap<String, BTreeMap<Need, String>>>>);
+
+/// The kinds of topics that a node's program has.
+pub(super) fn kinds(node: &Node) -> impl Iterator<Item = &str> {
+    node.config().machines().map(|(kind, _)| kind).filter(|kind| !kind.is_empty())
+}
+
+impl Refusals {
+    /// As [`Self::set`], for all kinds.
+    pub fn set_all(&self, node: &Node, need: &Need, why: Option<String>) {
+        kinds(node).for_each(|kind| self.set(node, kind, need.clone(), why.clone()));
+    }
+
+    /// Says why the service of `kind` lacks something, or with `None` that it has it.
+    pub fn set(&self, node: &Node, kind: &str, need: Need, why: Option<String>) {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let reasons = all.entry(kind.to_owned()).or_default();
+        let before = reasons.values().next().cloned();
+        match why {
+            Some(why) => reasons.insert(need, why),
+            None => reasons.remove(&need),
+        };
+        let now = reasons.values().next();
+        // A service may have set a refusal of its own.
+        if now != before.as_ref() {
+            node.fitness().set_refusal(kind, now.map(String::as_str));
+        }
+    }
+}
