@@ -292,11 +292,14 @@ fn a_backup_keeps_the_version_and_is_refused_where_its_kind_is_unknown() {
         other.stop().await;
 
         let older = start(&[("bank", 1); 3]).await;
-        let restore = older.node(1).api.restore(dir.path(), options);
-        let refused =
-            tokio::time::timeout(10 * DEADLINE, restore).await.expect("it ends").unwrap_err();
-        let refused = polyraft::with_causes(&refused);
-        assert!(refused.contains("the group needs 2"), "{refused}");
+        older
+            .node(1)
+            .api
+            .restore(dir.path(), options)
+            .await
+            .expect_err("its first replica is faulted");
+        let mut reasons = older.nodes.iter().flat_map(|node| node.api.unready());
+        assert!(reasons.any(|why| why.contains("the group needs 2")));
         older.stop().await;
     });
 }
