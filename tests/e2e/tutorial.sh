@@ -146,11 +146,13 @@ check_series() {
 check_a_wrong_topic() {
     polyraft topic delete accounts --yes $admin
     shows 24721/readyz/bank 'does not exist'
-    refuses 'serves no client of kind "bank"' polyraft cluster check $admin
+    refuses 'no client of kind "bank" is served on' polyraft cluster check $admin
     polyraft topic create accounts --partitions 2 $admin
     stop 1
     start bank-1 1
     shows 24721/readyz/bank 'has 2 partitions, not 4'
+    polyraft topic alter accounts --set polyraft.key.partitions=4 $admin
+    shows 24722/readyz/bank 'has no partition 2'
     polyraft cluster restore backups --replace --yes $admin
     for n in 1 2 3; do ask "127.0.0.1:2472$n/readyz/bank"; done
     ask 127.0.0.1:24711/accounts/ada | grep -x 70

@@ -76,10 +76,7 @@ pub enum TopicError {
         asked: u32,
     },
     /// The topic was created in another way, and may have grown since. Only its owner knows where its keys are.
-    #[error(
-        "topic {name:?} has {partitions} partitions, not {asked}; if its keys are in the first {asked}, give it the setting \
-         {KEY_PARTITIONS_SETTING}={asked}"
-    )]
+    #[error("topic {name:?} has {partitions} partitions, not {asked}; {}", advice(*.partitions, *.asked))]
     #[non_exhaustive]
     UnknownKeyPartitions {
         /// The topic.
@@ -98,6 +95,15 @@ pub enum TopicError {
         /// The partition.
         index: u32,
     },
+}
+
+fn advice(partitions: u32, asked: u32) -> String {
+    match partitions < asked {
+        true => "restore the right topic, or delete this one".to_owned(),
+        false => format!(
+            "if its keys are in the first {asked}, give it the setting {KEY_PARTITIONS_SETTING}={asked}"
+        ),
+    }
 }
 
 impl Node {

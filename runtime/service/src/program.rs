@@ -272,7 +272,7 @@ impl<S: Settings> Service for Kind<S> {
                 &host.node,
                 self.kind,
                 Need::Server,
-                Some("its service is starting".into()),
+                Some("its service has not begun to serve its port".into()),
             );
         }
         for (needs, routes) in self.admin_routes {

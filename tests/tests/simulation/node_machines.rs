@@ -192,21 +192,33 @@ fn new_partitions_and_moves_leave_out_a_node_without_the_kind() {
 }
 
 #[test]
-fn a_group_on_every_node_stays_off_a_node_that_joins_without_its_machine() {
+fn a_group_on_every_node_stays_off_nodes_that_join_without_its_machine() {
     simulate(async {
         let mut cluster = start(&[("", 0); 3]).await;
         let node = cluster.node(1).api.clone();
         let group = node.add_group("everywhere", []).await.unwrap();
-        node.add_node(NodeId::new(4), "node-4:1").await.unwrap();
+        for id in [4, 5] {
+            node.add_node(NodeId::new(id), format!("node-{id}:1")).await.unwrap();
+        }
         cluster.options.settings.profile.machines = [("bank".to_owned(), 1)].into();
         cluster.options.service = Arc::new(|_| Some(Box::new(NoMachine::new("only a bank"))));
-        cluster.list(4);
-        cluster.restart(4, NodeRemains::default());
-        cluster.node(4).started().await.ready(DEADLINE).await.expect("it has no faulted replica");
+        cluster.list(5);
+        for id in [4, 5] {
+            cluster.restart(id, NodeRemains::empty(id));
+        }
+        for id in [4, 5] {
+            cluster
+                .node(id)
+                .started()
+                .await
+                .ready(DEADLINE)
+                .await
+                .expect("it has no faulted replica");
+        }
         wait_until("the group", DEADLINE, || {
             let metadata = node.metadata();
             let record = &metadata.groups()[&group];
-            metadata.labels(NodeId::new(4)).is_some()
+            [4, 5].iter().all(|id| metadata.labels(NodeId::new(*id)).is_some())
                 && record.is_settled
                 && record.replicas.len() == 3
         })

@@ -98,6 +98,11 @@ impl Fitness<'_> {
         self.parts.directory.fitness.conditions().set_obstacle(kind, obstacle, is_present);
     }
 
+    /// The obstacles that this node and its live peers report for the topics of `kind`, each with its node.
+    pub fn obstacles(self, kind: &str) -> Vec<(NodeId, Obstacle)> {
+        self.parts.directory.fitness.conditions().obstacles(kind)
+    }
+
     /// Says why the service of `kind` refuses all its clients here, or with `None` that it serves them. A refusal brings
     /// [`Obstacle::NoListener`] until it ends. [`Node::unready`] has the reason while a peer that has run for 15 s lacks that obstacle. If no node
     /// does better, a load balancer must keep them all for the other services.

@@ -18,6 +18,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use polyraft::config_text::read_text_file;
 use polyraft_service::node_command::StopSignals;
 use polyraft_service::process::output::{complain, say};
+use tokio::signal::unix::{SignalKind, signal};
 
 use super::client::admin_args::{NoCredentials, without_scheme};
 use super::error::CommandError;
@@ -83,11 +84,13 @@ fn addresses(text: &str) -> Result<(SocketAddr, SocketAddr), String> {
 
 pub(super) async fn run(args: ChaosArgs) -> Result<ExitCode, CommandError> {
     let mut signals = StopSignals::new().map_err(CommandError::Signals)?;
+    let mut hangups = signal(SignalKind::hangup()).map_err(CommandError::Signals)?;
     let ChaosAction::Run(args) = args.action;
     // Dropping the run ends every process that it started.
     let report = tokio::select! {
         report = run_scenario(args) => report?,
         () = signals.next() => return Err(ChaosCommandError::Stopped.into()),
+        _ = hangups.recv() => return Err(ChaosCommandError::Stopped.into()),
     };
     signals.force_from_now_on();
     say(report.table().trim_end());

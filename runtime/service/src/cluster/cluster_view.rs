@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use polyraft::{
     ClusterHealth, GroupHealth, GroupId, GroupRecord, Impairment, Node, NodeHealth, NodeId,
-    NodeState, Outage, Placement, REGISTRY_GROUP, Risk,
+    NodeState, Obstacle, Outage, Placement, REGISTRY_GROUP, Risk,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::cluster_report::{ClusterReport, MemberReport};
 use crate::cluster::wording;
-use crate::kinds::Kinds;
+use crate::kinds::{KEYSPACE, Kinds};
 
 /// The first cluster version whose nodes tell each other of their replicas.
 const VERSION_WITH_HEALTH: u32 = 2;
@@ -79,9 +79,9 @@ pub struct HealthView {
     /// The groups whose replicas differ without a majority, by title.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disputed: Vec<String>,
-    /// Why that node refuses the clients of a kind that has no group, by kind.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub unserved: BTreeMap<String, String>,
+    /// A sentence for each kind whose clients an embedding program refuses on some node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unserved: Vec<String>,
 }
 
 /// Whether and how one node runs.
@@ -193,12 +193,24 @@ pub fn out_of_service(node: &Node) -> Option<String> {
     }
 }
 
-/// Where a kind has groups, their outages show a refusal.
-fn unserved(node: &Node) -> BTreeMap<String, String> {
-    let metadata = node.metadata();
-    let kinds = node.config().machines().map(|(kind, _)| kind);
-    let without = kinds.filter(|kind| metadata.topics().all(|topic| topic.kind() != *kind));
-    without.filter_map(|kind| Some((kind.to_owned(), node.fitness().refusal(kind)?))).collect()
+/// Nodes with keyspaces are left out: `polyraft node` may lack a listener by its configuration, which only its groups' outages show.
+fn unserved(node: &Node) -> Vec<String> {
+    let (metadata, mut refusing) = (node.metadata(), BTreeMap::<&str, BTreeSet<u64>>::new());
+    let members = metadata.nodes().iter().filter(|(_, record)| record.is_member());
+    for &id in members.map(|(id, _)| id) {
+        let kinds = Vec::from_iter(metadata.machines(id).map(|(kind, _)| kind));
+        for kind in kinds.iter().filter(|_| !kinds.contains(&KEYSPACE)) {
+            if node.fitness().obstacles(kind).contains(&(id, Obstacle::NoListener)) {
+                refusing.entry(kind).or_default().insert(id.get());
+            }
+        }
+    }
+    let sentence = |(kind, nodes): (&str, BTreeSet<u64>)| {
+        let why = node.fitness().refusal(kind);
+        let why = why.unwrap_or_else(|| format!("/readyz/{kind} there says why"));
+        format!("no client of kind {kind:?} is served on {}: {why}", wording::nodes(&nodes))
+    };
+    refusing.into_iter().map(sentence).collect()
 }
 
 fn disputed(health: &ClusterHealth) -> Vec<String> {
@@ -455,7 +467,7 @@ impl HealthView {
         lost.chain(troubled.into_iter().map(sentence)).collect()
     }
 
-    /// Lines on the faulty links and disks of running nodes, on replicas that differ and on services without groups; empty if there are none.
+    /// Lines on the faulty links and disks of running nodes, on replicas that differ and on services that refuse their clients; empty if there are none.
     pub fn node_troubles(&self) -> String {
         let links = self.faulty_links.iter();
         let mut text = wording::lines(links.map(|(a, b)| format!("between nodes {a} and {b}")));
@@ -466,9 +478,7 @@ impl HealthView {
         if !self.stalled.is_empty() {
             text += &format!("a disk is stalled or full on {}\n", wording::nodes(&self.stalled));
         }
-        for (kind, why) in &self.unserved {
-            text += &format!("node {} serves no client of kind {kind:?}: {why}\n", self.node);
-        }
+        text.extend(self.unserved.iter().flat_map(|sentence| [sentence.as_str(), "\n"]));
         if !self.disputed.is_empty() {
             text += "replicas differ, and no majority agrees: see `polyraft cluster compare`\n";
             text += &wording::lines(self.disputed.iter().cloned());

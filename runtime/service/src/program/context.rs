@@ -128,7 +128,7 @@ impl<S: 'static> Context<S> {
             pause = RETRY_PAUSE_MAX.min(2 * pause);
         };
         refuse(None);
-        self.spawn(watch_topic(handle.clone(), refuse, self.stopped()));
+        self.spawn(watch_topic(self.node.clone(), handle.clone(), refuse, self.stopped()));
         Ok(handle)
     }
 
@@ -209,15 +209,16 @@ fn is_wrong_spec(error: &TopicError) -> bool {
 
 /// Tells `refuse` whether the topic is there and fits. A single partition that is lost has signals of its own.
 async fn watch_topic(
+    node: Node,
     topic: TopicHandle,
     refuse: impl Fn(Option<String>),
     stopped: impl Future<Output = ()>,
 ) {
     let mut stopped = std::pin::pin!(stopped);
     while timeout(TOPIC_POLL, &mut stopped).await.is_err() {
-        let error =
-            topic.partition(0).err().filter(|it| !matches!(it, TopicError::NoPartition { .. }));
-        refuse(error.map(|error| error.to_string()));
+        let partitions = node.metadata().topic(topic.name()).map_or(0, |it| it.partitions());
+        let is_lost = |error: &TopicError| matches!(error, TopicError::NoPartition { index, .. } if *index < partitions);
+        refuse(topic.partition(0).err().filter(|it| !is_lost(it)).map(|it| it.to_string()));
     }
 }
 

@@ -31,9 +31,10 @@ impl Registry {
         };
         let kind = PartitionName::parse(&record.name).map_or("", |name| name.kind);
         let version = |node| self.profiles.get(node)?.machines.get(kind).copied();
-        let lowest = record.replicas.values().filter_map(|replica| version(&replica.node)).min();
+        let holders = record.wished_nodes();
+        let lowest = holders.iter().filter_map(version).min();
         let mut unfit = self.nodes_below(kind, lowest.unwrap_or(0));
-        unfit.retain(|node| record.replicas.values().all(|replica| replica.node != *node));
+        unfit.retain(|node| !holders.contains(node));
         unfit
     }
 
@@ -56,21 +57,20 @@ impl Registry {
         refuse_any(&self.nodes_unfit_for(group), &nodes)
     }
 
-    /// Pins the groups on every node to the other nodes, if `node` has just joined and cannot run them. It would block their changes.
+    /// Pins the groups without a topic to their other nodes, if `node` has just joined and cannot run them. It would block their changes.
     pub(super) fn keep_plain_groups_off(&mut self, node: NodeId) {
         let unfit = self.nodes_without("");
         if !unfit.contains(&node) {
             return;
         }
         let pinned = self.groups.iter().filter_map(|(group, record)| {
-            let is_everywhere =
-                record.placement == Placement::Everywhere && *group != REGISTRY_GROUP;
+            let is_plain = *group != REGISTRY_GROUP && PartitionName::parse(&record.name).is_none();
             let has_replica = record.replicas.values().any(|replica| replica.node == node);
             // A member that describes itself for the first time after an upgrade keeps what it has.
             let is_new = !(has_replica && record.is_settled)
                 && record.first.iter().all(|it| it.node != node);
             let mut nodes = self.nodes_of(record);
-            let is_pinned = is_everywhere
+            let is_pinned = is_plain
                 && is_new
                 && !record.is_removed
                 && nodes.remove(&node)

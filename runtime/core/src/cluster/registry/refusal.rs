@@ -107,7 +107,7 @@ pub enum Refusal {
     VersionHeld(NodeId),
     /// The node's program cannot run a replica of the group.
     #[error(
-        "the program on node {0} has no state machine for this kind of group, or an older one than the group's nodes"
+        "the program on node {0} has no state machine for this kind of group, or an older one than the group's nodes: choose other nodes, or a number of voters"
     )]
     NoMachine(NodeId),
 }
