@@ -155,6 +155,13 @@ container() {
     until_it_works meanwhile has_greeting 2379
     stop_nodes "$(podman ps --quiet)"
     echo "Container: built, served, stopped well and kept its data, after $SECONDS s"
+    # polyraft itself stands in for a service's binary.
+    podman build --quiet -f tree/deploy/container/Containerfile.service --build-arg PROGRAM=polyraft -t service bin
+    in_a_terminal "$(sed '/^podman build/d; s/ polyraft:[0-9.]*$/ service/' <<<"$commands")"
+    until_it_works meanwhile has_greeting 2379
+    [[ "$(podman inspect --format '{{.Path}}' "$(podman ps --quiet)")" == /usr/local/bin/service ]] || fail "another program runs"
+    stop_nodes "$(podman ps --quiet)"
+    echo "Containerfile.service: its program served and stopped well, after $SECONDS s"
 }
 
 compose() {

@@ -48,7 +48,7 @@ pub fn prepare(format: LogFormat, level: &str) {
         LogFormat::Json => log.json().flatten_event(true).finish().try_init(),
     };
     if installed.is_err() {
-        tracing::info!("the program has its own log subscriber, so --log-format has no effect");
+        tracing::info!(target: "polyraft_server", "the program has its own log subscriber, so --log-format has no effect");
     }
     descriptors::raise_limit();
 }
