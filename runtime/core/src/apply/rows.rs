@@ -16,7 +16,8 @@ pub(super) enum Kind {
     Files = b'n',
     Restored = b'r',
     Session = b's',
-    RequiredVersion = b'v',
+    /// Below `t`: the read of a missing row checks the next one, which must not be the machine's, or damage there would fail `open`.
+    RequiredVersion = b'p',
 }
 
 pub(super) fn key(kind: Kind, parts: &[&[u8]]) -> Vec<u8> {
