@@ -9,6 +9,7 @@ use std::collections::btree_map::Entry;
 use polyraft_core::cluster::fitness::Obstacle;
 use polyraft_core::cluster::health::Inventory;
 use polyraft_core::cluster::reconciler::Progress;
+use polyraft_core::cluster::topic::PartitionName;
 use polyraft_core::entry::Member;
 use polyraft_core::ids::{NodeId, ReplicaId};
 use polyraft_core::mutation::Mutation;
@@ -16,7 +17,6 @@ use polyraft_core::status::GroupStatus;
 
 use crate::control::maintenance::is_connected;
 use crate::control::survey;
-use crate::directory::fitness::kind_of;
 use crate::node::node_parts::NodeParts;
 
 /// For one pass of the reconciler.
@@ -72,7 +72,11 @@ impl<'a> AbsentMembers<'a> {
         let may_be_stuck = {
             let conditions = parts.directory.fitness.conditions();
             !conditions.keeps_up(node)
-                && !conditions.has_obstacle(node, kind_of(&status.name), Obstacle::NoSpace)
+                && !conditions.has_obstacle(
+                    node,
+                    PartitionName::kind_of(&status.name),
+                    Obstacle::NoSpace,
+                )
         };
         if node == parts.node || !may_be_stuck || Mutation::HalfWorkingMembersCounted.is_on() {
             return false;

@@ -15,11 +15,11 @@ use polyraft_core::cluster::registry::{
     Change, Command, NodeState, REGISTRY_GROUP, Refusal, Registry, RegistryError,
 };
 use polyraft_core::cluster::risk::Risk;
+use polyraft_core::cluster::topic::PartitionName;
 use polyraft_core::ids::NodeId;
 use tokio::time::{Instant, sleep};
 
 use crate::control::{registry_client, survey, version_raise};
-use crate::directory::fitness::kind_of;
 use crate::node::node_parts::NodeParts;
 
 /// How long risks may take to pass: a node that was just started has to join, one that was killed to be missed.
@@ -126,7 +126,9 @@ fn count_half_working_votes(parts: &NodeParts, health: &mut ClusterHealth) {
 /// The registry takes changes on a short disk too.
 fn note_obstacles(parts: &NodeParts, health: &mut ClusterHealth) {
     for (_, group) in health.groups.iter_mut().filter(|(id, _)| **id != REGISTRY_GROUP) {
-        group.set_obstacles(parts.directory.fitness.conditions().obstacles(kind_of(&group.name)));
+        group.set_obstacles(
+            parts.directory.fitness.conditions().obstacles(PartitionName::kind_of(&group.name)),
+        );
     }
 }
 

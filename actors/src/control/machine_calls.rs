@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use polyraft_core::cluster::cluster_version::WITH_SESSIONS;
+use polyraft_core::cluster::cluster_version::{WITH_MACHINES, WITH_SESSIONS};
 use polyraft_core::cluster::registry::{
-    Command, GroupRecord, REGISTRY_GROUP, Refusal, Registry, RegistryError, ReplicaRecord,
-    ReplicaState,
+    Command, GroupRecord, LayoutCommand, REGISTRY_GROUP, Refusal, Registry, RegistryError,
+    ReplicaRecord, ReplicaState,
 };
 use polyraft_core::cluster::skip::{self, CommandAt, MachineReport, ReplicaError};
 use polyraft_core::ids::{GroupId, NodeId};
@@ -52,6 +52,29 @@ pub async fn lowest_version(parts: &Arc<NodeParts>, group: GroupId) -> Result<u3
         version.ok_or(ReplicaError::NotOpen(node))
     })
     .await
+}
+
+/// Has the registry keep that a group needs machines of `version`, so that this outlasts a restore. Returns false if the cluster has
+/// no registry, or is below version 14.
+///
+/// # Errors
+/// The registry does not answer, or has no such group.
+pub async fn require_version(
+    parts: &Arc<NodeParts>,
+    group: GroupId,
+    version: u32,
+) -> Result<bool, ReplicaError> {
+    let registry = registry_client::confirmed(parts).await?;
+    let Some(registry) = registry.filter(|it| it.version() >= WITH_MACHINES) else {
+        return Ok(false);
+    };
+    if registry.required_version(group) < version {
+        registry_client::insist(parts, LayoutCommand::RequireVersion(group, version).into())
+            .await?;
+        // A recovery on this node reads its own copy.
+        registry_client::confirmed(parts).await?;
+    }
+    Ok(true)
 }
 
 /// Has every replica of a group skip a command. Returns once the registry has the decision.

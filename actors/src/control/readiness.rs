@@ -18,13 +18,13 @@ use std::time::Duration;
 use polyraft_core::cluster::registry::{
     GroupRecord, Placement, REGISTRY_GROUP, Registry, ReplicaState,
 };
+use polyraft_core::cluster::topic::PartitionName;
 use polyraft_core::ids::{GroupId, NodeId, Term};
 use polyraft_core::ports::Contact;
 use polyraft_core::status::{GroupStatus, Health, Role};
 
 use crate::control::{first_nodes, lone_start, registry_client};
 use crate::directory::bypass::Bypass;
-use crate::directory::fitness::kind_of;
 use crate::directory::{Directory, GroupCell};
 use crate::disk::log_writer_progress::STALL_MAX;
 use crate::node::node_parts::NodeParts;
@@ -118,7 +118,7 @@ fn reasons(parts: &NodeParts, counts: fn(GroupId) -> bool) -> Vec<String> {
 }
 
 fn is_outside_topics(status: &GroupStatus) -> bool {
-    status.group != REGISTRY_GROUP && kind_of(&status.name).is_empty()
+    status.group != REGISTRY_GROUP && PartitionName::kind_of(&status.name).is_empty()
 }
 
 /// Whether services send away the clients of this group, which is outside of topics.

@@ -34,7 +34,7 @@ use crate::control::stuck_replicas::StuckReplicas;
 use crate::control::{lone_start, survey};
 use crate::directory::GroupCell;
 use crate::directory::bypass::Bypass;
-use crate::directory::fitness::{kind_of, voter_nodes};
+use crate::directory::fitness::voter_nodes;
 use crate::messages::group::{StepDown, TransferLeader};
 use crate::messages::reconciler::CheckAlive;
 use crate::node::node_parts::NodeParts;
@@ -260,7 +260,7 @@ fn bypass(parts: &NodeParts, cell: &GroupCell, led: Option<&Leadership>) -> Opti
     let topic = PartitionName::parse(&name).map(|partition| partition.topic);
     let min_in_sync = topic.and_then(|it| parts.directory.policies.min_in_sync(it)).unwrap_or(0);
     let conditions = parts.directory.fitness.conditions();
-    let is_full = conditions.own().has(kind_of(&name), Obstacle::NoSpace);
+    let is_full = conditions.own().has(PartitionName::kind_of(&name), Obstacle::NoSpace);
     if is_full && cell.bypass.is_too_far_behind() && cell.is_bypassed() {
         return Some(Bypass::NoSpace);
     }
@@ -283,8 +283,9 @@ fn bypass(parts: &NodeParts, cell: &GroupCell, led: Option<&Leadership>) -> Opti
         conditions.needs_detour(led.map(|led| led.leader), &voter_nodes(&configuration));
     // The registry's entries are small, and may free space.
     let led = led.filter(|_| group != REGISTRY_GROUP);
-    if led.is_some_and(|led| conditions.should_fall_behind(led, kind_of(&name), min_in_sync.into()))
-    {
+    if led.is_some_and(|led| {
+        conditions.should_fall_behind(led, PartitionName::kind_of(&name), min_in_sync.into())
+    }) {
         return Some(Bypass::NoSpace);
     }
     let members = configuration.members.iter().map(|member| member.node);
@@ -294,7 +295,7 @@ fn bypass(parts: &NodeParts, cell: &GroupCell, led: Option<&Leadership>) -> Opti
 
 fn should_step_down(parts: &NodeParts, cell: &GroupCell, led: &Leadership) -> bool {
     let name = cell.with_status(|status| status.name.clone());
-    parts.directory.fitness.conditions().should_step_down(led, kind_of(&name))
+    parts.directory.fitness.conditions().should_step_down(led, PartitionName::kind_of(&name))
 }
 
 /// The voters in sync that would lead better. `ahead` are those that do what this stuck replica does not. A drained
@@ -306,7 +307,7 @@ fn successors(
     ahead: &[NodeId],
 ) -> Vec<NodeId> {
     let name = cell.with_status(|status| status.name.clone());
-    let (kind, conditions) = (kind_of(&name), parts.directory.fitness.conditions());
+    let (kind, conditions) = (PartitionName::kind_of(&name), parts.directory.fitness.conditions());
     // A vote needs the log. Without a majority that can store one, nobody would lead, and nobody serve reads.
     let voters = Vec::from_iter(led.voters());
     let can_vote =
@@ -339,7 +340,7 @@ pub(super) fn sound_successor(parts: &NodeParts, group: GroupId, to: NodeId) -> 
     };
     let (name, retiring) = (cell.with_status(|status| status.name.clone()), retiring_nodes(parts));
     let conditions = parts.directory.fitness.conditions();
-    let could_lead = |node| conditions.could_lead(node, kind_of(&name));
+    let could_lead = |node| conditions.could_lead(node, PartitionName::kind_of(&name));
     // A node of an earlier release says nothing.
     if !conditions.reaches(to) || could_lead(to) && conditions.keeps_up(to) {
         return Some(to);

@@ -11,7 +11,6 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use polyraft_core::cluster::clocks::{self, Clocks};
 use polyraft_core::cluster::fitness::{Conditions, Impairment, NodeCondition, Obstacle};
-use polyraft_core::cluster::topic::PartitionName;
 use polyraft_core::entry::Configuration;
 use polyraft_core::ids::{GroupId, NodeId, Term};
 use polyraft_core::time::Moment;
@@ -208,9 +207,4 @@ fn bit_of(peer: NodeId) -> u64 {
 /// The nodes of a group's voters.
 pub(crate) fn voter_nodes(configuration: &Configuration) -> Vec<NodeId> {
     configuration.voters.iter().filter_map(|voter| configuration.node_of(*voter)).collect()
-}
-
-/// The kind of the topic of the group with this name; empty if it is no partition.
-pub(crate) fn kind_of(name: &str) -> &str {
-    PartitionName::parse(name).map_or("", |partition| partition.kind)
 }

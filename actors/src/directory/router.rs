@@ -282,11 +282,17 @@ impl GroupRouter {
             match self.leading(server.map_err(|h| self.read_error(h, deadline))?, freshness) {
                 Server::Here(addrs) => {
                     let answer = self.read_here(&addrs, query.clone(), freshness, wait).await;
-                    let is_stopped = matches!(answer, Err(ReadError::Stopped { .. }));
-                    let is_elsewhere = |cell: Arc<GroupCell>| cell.has_left() || cell.is_bypassed();
+                    let is_elsewhere = |cell: Arc<GroupCell>| {
+                        let is_faulted =
+                            cell.with_status(|it| matches!(it.health, Health::Faulted(_)));
+                        is_faulted || cell.has_left() || cell.is_bypassed()
+                    };
                     let may_move = freshness == Freshness::OfLeader;
-                    if !is_stopped || !may_move && !self.cell().is_none_or(is_elsewhere) {
-                        return answer;
+                    match answer {
+                        Err(ReadError::Faulted { .. }) => {}
+                        Err(ReadError::Stopped { .. })
+                            if may_move || self.cell().is_none_or(is_elsewhere) => {}
+                        _ => return answer,
                     }
                 }
                 Server::Remote(remote) => {

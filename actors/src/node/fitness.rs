@@ -7,12 +7,13 @@ use std::time::Duration;
 use polyraft_core::cluster::cluster_version::WITH_SESSIONS;
 use polyraft_core::cluster::fitness::{DiskCondition, Outage};
 use polyraft_core::cluster::registry::REGISTRY_GROUP;
+use polyraft_core::cluster::topic::PartitionName;
 use polyraft_core::ids::{GroupId, NodeId, Term};
 use polyraft_core::mutation::Mutation;
 use polyraft_core::status::GroupStatus;
 use polyraft_core::time::Moment;
 
-use crate::directory::fitness::{kind_of, voter_nodes};
+use crate::directory::fitness::voter_nodes;
 use crate::disk::log_writer_progress::STALL_MAX;
 use crate::messages::link::ProbeLanes;
 use crate::node::node_parts::NodeParts;
@@ -163,12 +164,13 @@ impl NodeParts {
 
     /// Whether `node` has sound disks, and a listener for a group's clients.
     pub fn could_lead(&self, node: NodeId, status: &GroupStatus) -> bool {
-        self.directory.fitness.conditions().could_lead(node, kind_of(&status.name))
+        self.directory.fitness.conditions().could_lead(node, PartitionName::kind_of(&status.name))
     }
 
     /// Whether `node` would lead a group no worse than this one now.
     pub fn would_keep_leading(&self, node: NodeId, status: &GroupStatus) -> bool {
-        let (kind, voters) = (kind_of(&status.name), voter_nodes(&status.configuration));
+        let (kind, voters) =
+            (PartitionName::kind_of(&status.name), voter_nodes(&status.configuration));
         self.directory.fitness.conditions().would_keep_leading(
             node,
             (kind, &voters),

@@ -58,7 +58,7 @@ impl Commits {
         }
     }
 
-    /// The ids and names of the groups that have committed at least so many entries since they were first seen.
+    /// Returns the ids and names of the groups that have committed at least so many entries since they were first seen.
     pub fn groups_with(&self, entries: u64) -> Vec<(u64, String)> {
         let busy = self.groups.iter().filter(|(_, group)| group.entries >= entries);
         busy.map(|(id, group)| (*id, group.name.clone())).collect()

@@ -93,7 +93,7 @@ pub enum ChaosError {
         /// Its answer.
         source: AdminError,
     },
-    /// A process has ended, or has not opened its admin interface.
+    /// A service's process has ended, or has not opened its admin interface.
     #[error("node {node} has not started; its output ends with:\n{output}")]
     NotStarted {
         /// The node.
@@ -259,10 +259,16 @@ impl Stage {
         let deadline = tokio::time::Instant::now() + START_MAX;
         for &NodeAddresses { node, admin, .. } in &nodes {
             while report(admin, &token).await.is_none() {
-                if processes.check_alive(node).is_err() || tokio::time::Instant::now() > deadline {
-                    return Err(ChaosError::NotStarted {
-                        node,
-                        output: processes.last_output(node),
+                let is_late = tokio::time::Instant::now() > deadline;
+                let failure = processes.check_alive(node).err().map(ChaosError::from);
+                if let Some(failure) = failure.or(is_late.then_some(ChaosError::Unreachable(admin)))
+                {
+                    // A user's program often fails by its file, and only its output says so.
+                    return Err(match binary.has_keyspaces {
+                        true => failure,
+                        false => {
+                            ChaosError::NotStarted { node, output: processes.last_output(node) }
+                        }
                     });
                 }
                 tokio::time::sleep(std::time::Duration::from_millis(20)).await;

@@ -33,7 +33,7 @@ const WAIT_MAX: Duration = Duration::from_secs(120);
 const FIRST_ENTRIES: u64 = 5;
 /// From those to the scenario's time 0. A group that commits nothing meanwhile gets no faults of its own, and no recovery is measured for it.
 const WARM_UP: Duration = Duration::from_secs(3);
-/// Longest that groups may take to commit again after the faults, and then all their replicas to be compared.
+/// Longest that groups may take to commit again after the faults, and that comparisons of replicas may fail in a row.
 const RESUME_MAX: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -186,10 +186,11 @@ pub async fn run_service(
             doubts.push(format!("the workload has no verdict: {reason}"))
         }
     }
-    let deadline = Instant::now() + RESUME_MAX;
+    let mut deadline = Instant::now() + RESUME_MAX;
     for (id, group) in view.groups_that_committed(1) {
         match difference(&nodes, &token, id, (injected.wiped.len(), deadline)).await {
             Ok(found) => {
+                deadline = Instant::now() + RESUME_MAX;
                 violations.extend(found.map(|row| Violation::ReplicasDiffer { group, row }))
             }
             Err(why) => doubts.push(format!("the replicas of {group} were not compared: {why}")),

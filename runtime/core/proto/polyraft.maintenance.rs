@@ -412,6 +412,9 @@ pub struct Restored {
     pub time_ms: u64,
     #[prost(bytes = "bytes", tag = "3")]
     pub command: ::prost::bytes::Bytes,
+    /// of the state machine; from cluster version 14 on
+    #[prost(uint32, tag = "4")]
+    pub required_version: u32,
 }
 /// The entry that a pass shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

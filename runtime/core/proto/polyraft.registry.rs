@@ -804,6 +804,9 @@ pub struct Layout {
     /// from cluster version 14 on
     #[prost(bool, tag = "11")]
     pub is_disputed: bool,
+    /// of its state machines; likewise
+    #[prost(uint32, tag = "12")]
+    pub required_version: u32,
 }
 /// A restore whose caller has not reported its end.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -897,6 +900,8 @@ pub struct ChangeLayout {
     pub removal: ::core::option::Option<Removal>,
     #[prost(uint64, repeated, tag = "10")]
     pub groups: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint32, tag = "11")]
+    pub version: u32,
 }
 /// Nested message and enum types in `ChangeLayout`.
 pub mod change_layout {
@@ -939,6 +944,8 @@ pub mod change_layout {
         Dispute = 13,
         /// likewise
         EndDispute = 14,
+        /// group, version; from cluster version 14 on
+        RequireVersion = 15,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -962,6 +969,7 @@ pub mod change_layout {
                 Self::ForgetRestore => "KIND_FORGET_RESTORE",
                 Self::Dispute => "KIND_DISPUTE",
                 Self::EndDispute => "KIND_END_DISPUTE",
+                Self::RequireVersion => "KIND_REQUIRE_VERSION",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -982,6 +990,7 @@ pub mod change_layout {
                 "KIND_FORGET_RESTORE" => Some(Self::ForgetRestore),
                 "KIND_DISPUTE" => Some(Self::Dispute),
                 "KIND_END_DISPUTE" => Some(Self::EndDispute),
+                "KIND_REQUIRE_VERSION" => Some(Self::RequireVersion),
                 _ => None,
             }
         }

@@ -43,7 +43,7 @@ pub mod latency;
 mod maintenance_routes;
 mod metadata;
 pub mod page;
-mod probes;
+pub(crate) mod probes;
 pub mod starting;
 pub mod status_report;
 pub mod summary;
@@ -99,10 +99,23 @@ impl Admin {
         listener: TcpListener,
         stopped: impl Future<Output = ()> + Send + 'static,
     ) -> std::io::Result<()> {
-        let (routes, watch) = self.into_routes(Kinds::default(), Router::new());
+        self.serve_services(Kinds::default(), Router::new(), listener, stopped).await;
+        Ok(())
+    }
+
+    /// As [`Self::serve`], for a node with groups of these kinds, and with the routes that its services have `added`.
+    #[doc(hidden)]
+    pub async fn serve_services(
+        self,
+        kinds: Kinds,
+        added: Router,
+        listener: TcpListener,
+        stopped: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let (routes, watch) = self.into_routes(kinds, added);
         let listener = Listener::new(listener, "admin", descriptors::for_admin());
         tokio::select! {
-            () = listener.serve(routes, stopped) => Ok(()),
+            () = listener.serve(routes, stopped) => {}
             never = watch => match never {},
         }
     }

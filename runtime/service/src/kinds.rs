@@ -45,6 +45,9 @@ pub struct Kinds {
     without_listener: BTreeSet<String>,
     #[serde(skip)]
     lacks_keyspaces: bool,
+    /// Whether a service other than etcd's has the groups without a topic.
+    #[serde(skip)]
+    has_named_groups: bool,
 }
 
 /// The kind in a partition's name.
@@ -52,11 +55,16 @@ pub(crate) fn of_topic(name: &str) -> Option<&str> {
     Some(name.strip_prefix(PREFIX)?.split_once('/')?.0)
 }
 
+/// The name that probes and refusals have for a kind that a node announces. Operators know the groups without a topic as keyspaces.
+pub(crate) fn shown(announced: &str) -> &str {
+    if announced.is_empty() { KEYSPACE } else { announced }
+}
+
 impl Kinds {
     pub(crate) fn new<'a>(kinds: impl IntoIterator<Item = &'a str>) -> Self {
         let mut others: BTreeSet<_> = kinds.into_iter().map(str::to_owned).collect();
-        others.remove("");
-        Self { lacks_keyspaces: !others.remove(KEYSPACE), others, ..Self::default() }
+        let (has_named_groups, lacks_keyspaces) = (others.remove(""), !others.remove(KEYSPACE));
+        Self { others, lacks_keyspaces, has_named_groups, ..Self::default() }
     }
 
     pub(crate) fn with_rules<'a>(self, rules: impl Iterator<Item = (&'a str, TopicRule)>) -> Self {
@@ -95,6 +103,13 @@ impl Kinds {
     pub(crate) fn all(&self) -> Vec<&str> {
         let keyspace = (!self.lacks_keyspaces).then_some(KEYSPACE);
         keyspace.into_iter().chain(self.others.iter().map(String::as_str)).collect()
+    }
+
+    /// Those that `/readyz/KIND` takes.
+    pub(crate) fn probed(&self) -> Vec<&str> {
+        let mut kinds = self.all();
+        kinds.extend((self.has_named_groups && self.lacks_keyspaces).then_some(KEYSPACE));
+        kinds
     }
 
     pub(crate) fn has_only_keyspaces(&self) -> bool {

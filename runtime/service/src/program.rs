@@ -8,6 +8,7 @@ mod context;
 mod refusals;
 mod settings;
 mod supervision;
+mod tasks;
 
 use std::net::SocketAddr;
 use std::process::ExitCode;
@@ -19,10 +20,11 @@ use metrics_exporter_prometheus::{BuildError, PrometheusHandle};
 use polyraft::{GroupSpec, NoMachine, Node, NodeConfig, StateMachine, with_causes};
 
 pub use self::context::Context;
+use self::context::Port;
 use self::refusals::{Need, Refusals};
 use self::settings::ServerTable;
 pub use self::settings::{Config, NoSettings};
-use self::supervision::Supervision;
+use self::supervision::{Failure, Supervision};
 use crate::access::{AccessRole, AdminAccessConfig};
 use crate::host::{Host, Machines, Service};
 use crate::listener::client_tls::ClientTls;
@@ -131,6 +133,7 @@ impl<S: Settings> Program<S> {
 
     /// As [`Self::kind`], for the groups without a topic: those of `cluster.groups` and of `polyraft keyspace create`. They have no
     /// kind, so the cluster cannot tell this program's machine for them from another program's. Prefer a topic with one partition.
+    /// Their probe is `/readyz/keyspace`.
     ///
     /// # Panics
     /// It was called before.
@@ -196,11 +199,14 @@ impl<S: Settings> Program<S> {
         service: impl AsyncFnOnce(Context<S>) -> Result<(), BoxError>,
     ) -> Result<(), ProgramError> {
         force_at_second_signal().map_err(|error| ProgramError(error.into()))?;
-        let ended = node_command::run(WithService { program: self, service }, args).await;
-        ended.map_err(|error| match error {
-            NodeError::Application(error) => error,
-            other => ProgramError(other.into()),
-        })
+        let failure = Failure::default();
+        let application = WithService { program: self, service, failure: failure.clone() };
+        match node_command::run(application, args).await {
+            // A task may have failed during the stop.
+            Ok(()) => failure.first().map_or(Ok(()), |error| Err(ProgramError(error))),
+            Err(NodeError::Application(error)) => Err(error),
+            Err(other) => Err(ProgramError(other.into())),
+        }
     }
 
     fn with_machines<M: StateMachine>(
@@ -267,7 +273,7 @@ impl<S: Settings> Service for Kind<S> {
     }
 
     fn start(self: Box<Self>, host: &mut Host, _: Option<&Otlp>) {
-        if let Some(refusals) = self.awaits_server.filter(|_| !self.kind.is_empty()) {
+        if let Some(refusals) = self.awaits_server {
             refusals.set(
                 &host.node,
                 self.kind,
@@ -284,6 +290,7 @@ impl<S: Settings> Service for Kind<S> {
 struct WithService<S, F> {
     program: Program<S>,
     service: F,
+    failure: Failure,
 }
 
 impl<S: Settings, F: AsyncFnOnce(Context<S>) -> Result<(), BoxError>> Application
@@ -330,9 +337,9 @@ impl<S: Settings, F: AsyncFnOnce(Context<S>) -> Result<(), BoxError>> Applicatio
         table: ServerTable<S>,
         process: Process<'_>,
     ) -> Result<(Server, impl Future<Output = ProgramError>), ProgramError> {
-        let Self { program, service } = self;
+        let Self { program, service, failure } = self;
         let (server, (context, supervision)) =
-            start(program, node, table, process).await.map_err(ProgramError)?;
+            start(program, (node, table), process, failure).await.map_err(ProgramError)?;
         let failed = async { ProgramError(supervision.run(service(context)).await) };
         Ok((server, failed))
     }
@@ -340,9 +347,9 @@ impl<S: Settings, F: AsyncFnOnce(Context<S>) -> Result<(), BoxError>> Applicatio
 
 async fn start<S: Settings>(
     program: Program<S>,
-    node: NodeConfig,
-    table: ServerTable<S>,
+    (node, table): (NodeConfig, ServerTable<S>),
     process: Process<'_>,
+    failure: Failure,
 ) -> Result<(Server, (Context<S>, Supervision)), BoxError> {
     let ServerTable { client_listen, client_urls, client_tls, admin_listen, admin_access, service } =
         table;
@@ -361,7 +368,7 @@ async fn start<S: Settings>(
         admin = %server.admin_address(),
         "serving"
     );
-    let context =
-        Context::new(&mut server, (config, refusals), port.map(|(socket, _)| socket), tls);
+    let port = port.map(|(socket, _)| Port::new(socket, tls));
+    let context = Context::new(&mut server, (config, refusals), port, failure);
     Ok((server, context))
 }

@@ -1,8 +1,9 @@
 //! Goal: a replica goes only to a node that can run it, an older machine applies nothing that it could misread, and replicas that
 //! differ without a majority are known as such.
 //!
-//! Method: scripted runs in virtual time, with nodes that are restarted as other programs.
+//! Method: scripted and seeded runs in virtual time, with nodes that are restarted as other programs.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::io::Read;
 use std::sync::Arc;
@@ -14,15 +15,28 @@ use polyraft::{
     ApplyContext, ApplyError, Bytes, GroupId, Health, LogIndex, MetadataError, NoMachine, Node,
     NodeId, OwnStorage, RegistryRefusal, Response, State, StateMachine, TopicSpec,
 };
+use polyraft_actors::control::registry_client;
+use polyraft_core::cluster::registry::LayoutCommand;
 use polyraft_service::cluster::cluster_view::ClusterView;
 use polyraft_tests::harness::memory_node::{
     MemoryCluster, MemoryOptions, NodeRemains, Threads, settings, simulate, wait_until,
 };
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
 use tokio::time::sleep;
 
 const DEADLINE: Duration = Duration::from_secs(120);
 
-/// Stores the last command, and then its own `mark`.
+const SEEDS: u64 = 12;
+/// The mark of a [`Register`] that applies no command.
+const FAILS: u8 = 9;
+
+thread_local! {
+    /// Whether a machine of this test has applied a command of a later version.
+    static MISREAD: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Stores the last command, and then its own `mark`. Commands that begin with `new` need version 2.
 struct Register {
     version: u32,
     mark: u8,
@@ -39,6 +53,12 @@ impl StateMachine for Register {
         _: &ApplyContext,
         command: &[u8],
     ) -> Result<Response, ApplyError> {
+        if self.mark == FAILS {
+            return Err(ApplyError::other("it fails"));
+        }
+        if self.version < 2 && command.starts_with(b"new") {
+            MISREAD.set(true);
+        }
         state.put(b"last", [command, &[self.mark]].concat().into())?;
         Ok(Response::Accepted(Bytes::new()))
     }
@@ -123,7 +143,11 @@ async fn run(cluster: &mut MemoryCluster, id: u64, (kind, version): (&str, u32),
 }
 
 async fn start(programs: &[(&str, u32)]) -> MemoryCluster {
-    let mut options = MemoryOptions::new(Threads::One, 1);
+    start_seed(programs, 1).await
+}
+
+async fn start_seed(programs: &[(&str, u32)], seed: u64) -> MemoryCluster {
+    let mut options = MemoryOptions::new(Threads::One, seed);
     options.settings = settings(Duration::from_millis(100), 2, 10);
     options.weather.delay = Duration::from_millis(5);
     let mut cluster = MemoryCluster::start(programs.len() as u64, options);
@@ -192,14 +216,16 @@ fn new_partitions_and_moves_leave_out_a_node_without_the_kind() {
 }
 
 #[test]
-fn a_group_on_every_node_stays_off_nodes_that_join_without_its_machine() {
+fn groups_without_a_topic_stay_off_nodes_that_join_without_their_machine() {
     simulate(async {
         let mut cluster = start(&[("", 0); 3]).await;
         let node = cluster.node(1).api.clone();
         let group = node.add_group("everywhere", []).await.unwrap();
+        let moving = node.add_group("moving", [1, 2, 3].map(NodeId::new)).await.unwrap();
         for id in [4, 5] {
             node.add_node(NodeId::new(id), format!("node-{id}:1")).await.unwrap();
         }
+        node.move_group(moving, [1, 2, 4].map(NodeId::new)).await.unwrap();
         cluster.options.settings.profile.machines = [("bank".to_owned(), 1)].into();
         cluster.options.service = Arc::new(|_| Some(Box::new(NoMachine::new("only a bank"))));
         cluster.list(5);
@@ -223,7 +249,10 @@ fn a_group_on_every_node_stays_off_nodes_that_join_without_its_machine() {
                 && record.replicas.len() == 3
         })
         .await;
-        assert_eq!(hosts(&node, &[group]), [1, 2, 3].into());
+        assert_eq!(
+            [group, moving].map(|it| hosts(&node, &[it])),
+            [[1, 2, 3].into(), [1, 2, 3].into()]
+        );
         drop(node);
         cluster.stop().await;
     });
@@ -275,7 +304,7 @@ fn a_node_may_go_back_until_a_caller_has_been_told_of_the_new_version() {
         for _ in 0..2 {
             run(&mut cluster, 3, ("bank", 1), 0).await;
             is_too_old(&cluster, 3, group).await;
-            write(&cluster, 1, "newer").await;
+            write(&cluster, 3, "newer").await;
             run(&mut cluster, 3, ("bank", 2), 0).await;
             let own = cluster.node(3).group(group).with_deadline(DEADLINE);
             assert_eq!(own.read("").await.expect("it has healed"), "newer\0");
@@ -283,6 +312,122 @@ fn a_node_may_go_back_until_a_caller_has_been_told_of_the_new_version() {
         }
         cluster.stop().await;
     });
+}
+
+#[test]
+fn a_read_that_waits_for_a_replica_as_it_faults_is_answered_by_another() {
+    simulate(async {
+        let mut cluster = start(&[("bank", 2); 3]).await;
+        let group = create(&cluster.node(1).api, 1).await[0];
+        run(&mut cluster, 3, ("bank", 2), FAILS).await;
+        let leader = cluster.leader(group, DEADLINE).await;
+        assert_ne!(leader, 3);
+        let own = cluster.node(3).group(group).with_deadline(DEADLINE);
+        own.read("").await.expect("it serves");
+        write(&cluster, leader, "new").await;
+        let health = || cluster.node(3).status(group).map(|status| status.health);
+        assert!(!matches!(health(), Some(Health::Faulted(_))), "the read must begin before");
+        assert_eq!(own.read("").await.expect("a majority serves"), "new\0");
+        assert!(matches!(health(), Some(Health::Faulted(_))));
+        cluster.stop().await;
+    });
+}
+
+fn replacing() -> RestoreOptions {
+    let mut options = RestoreOptions::default();
+    (options.replace, options.anew) = (true, true);
+    options
+}
+
+#[test]
+fn an_earlier_backup_takes_the_version_back_only_when_all_nodes_have_gone_back() {
+    simulate(async {
+        backup::transfer::block_in_place();
+        let (mut cluster, dir) = (start(&[("bank", 2); 3]).await, tempfile::tempdir().unwrap());
+        let group = create(&cluster.node(1).api, 1).await[0];
+        write(&cluster, 1, "old").await;
+        cluster.node(1).api.backup(dir.path(), BackupOptions::default()).await.unwrap();
+        assert_eq!(cluster.node(1).api.machine_version(group).await, Ok(2));
+
+        cluster.node(1).api.restore(dir.path(), replacing()).await.unwrap();
+        run(&mut cluster, 3, ("bank", 1), 0).await;
+        write(&cluster, 1, "new").await;
+        is_too_old(&cluster, 3, group).await;
+        assert!(!MISREAD.get());
+
+        for id in [1, 2] {
+            run(&mut cluster, id, ("bank", 1), 0).await;
+        }
+        cluster.node(1).api.restore(dir.path(), replacing()).await.unwrap();
+        for id in 1..=3 {
+            let own = cluster.node(id).group(group).with_deadline(DEADLINE);
+            assert_eq!(own.read("").await.expect("it is restored"), "old\0");
+        }
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_recovery_from_a_replica_that_has_missed_the_version_keeps_it() {
+    simulate(async {
+        let mut cluster = start(&[("bank", 2); 3]).await;
+        let node = cluster.node(1).api.clone();
+        let group = create(&node, 1).await[0];
+        write(&cluster, 1, "old").await;
+        // Only the registry has it, as if the group's entry had not reached the survivor.
+        let required = LayoutCommand::RequireVersion(group, 2).into();
+        registry_client::insist(&cluster.node(1).parts, required).await.unwrap();
+        sleep(DEADLINE).await;
+        let _lost = [cluster.crash_node(2).await, cluster.crash_node(3).await];
+        sleep(DEADLINE).await;
+        let plan = node.plan_recovery([2, 3].map(NodeId::new), []).await.unwrap();
+        node.recover(&plan).await.unwrap();
+        drop(node);
+        run(&mut cluster, 1, ("bank", 1), 0).await;
+        is_too_old(&cluster, 1, group).await;
+        cluster.stop().await;
+    });
+}
+
+/// Nodes 1 and 2 have version 2, and keep its answer for good. The others change their programs.
+async fn change_programs_at_random(seed: u64) -> usize {
+    backup::transfer::block_in_place();
+    let (mut random, dir) = (StdRng::seed_from_u64(seed), tempfile::tempdir().unwrap());
+    let mut cluster =
+        start_seed(&[("bank", 2), ("bank", 2), ("bank", 2), ("other", 1)], seed).await;
+    let node = cluster.node(1).api.clone();
+    let (group, mut is_told, mut new_writes) = (create(&node, 1).await[0], false, 0);
+    write(&cluster, 1, "old").await;
+    node.backup(dir.path(), BackupOptions::default()).await.unwrap();
+    for _ in 0..16 {
+        let (other, is_on_4) = (random.random_range(3..=4), hosts(&node, &[group]).contains(&4));
+        // Any of the calls may fail while a replica is faulted.
+        match random.random_range(0..7) {
+            0..=2 => {
+                let program = [("bank", 1), ("bank", 2), ("other", 1)][random.random_range(0..3)];
+                run(&mut cluster, other, program, 0).await;
+            }
+            3 | 4 => is_told |= node.machine_version(group).await == Ok(2),
+            5 => drop(node.move_group(group, [1, 2, other].map(NodeId::new)).await),
+            _ => drop(node.restore(dir.path(), replacing()).await),
+        }
+        let lacks_kind = node.metadata().nodes_without("bank").contains(&NodeId::new(4));
+        let has_arrived = !is_on_4 && hosts(&node, &[group]).contains(&4);
+        assert!(!(lacks_kind && has_arrived), "seed {seed}: a replica went to another program");
+        let handle = cluster.node(1).group(group);
+        new_writes += usize::from(is_told && handle.propose("new").await.is_ok());
+        sleep(Duration::from_millis(random.random_range(0..5_000))).await;
+        assert!(!MISREAD.get(), "seed {seed}: version 1 has applied a command of version 2");
+    }
+    drop(node);
+    cluster.stop().await;
+    new_writes
+}
+
+#[test]
+fn no_order_of_rollbacks_moves_and_restores_lets_an_older_machine_apply_a_new_command() {
+    let new_writes: usize = (1..=SEEDS).map(|seed| simulate(change_programs_at_random(seed))).sum();
+    assert!(new_writes >= SEEDS as usize, "only {new_writes} commands of version 2");
 }
 
 #[test]

@@ -121,8 +121,10 @@ impl Sink {
             };
             keep(parts, (group, replica), Some(chunk)).await?;
             let (voter, now_ms) = (Member { replica, node: parts.node }, parts.time_ms());
+            let registry = parts.registry_view().newest().unwrap_or_default();
             let Jump { cut, row, .. } =
-                Jump::new((cut.applied, cut.term), voter, now_ms, Bytes::new());
+                Jump::new((cut.applied, cut.term), voter, now_ms, Bytes::new())
+                    .requiring(registry.required_version(group));
             let mark = Chunk { rows: vec![(row.0, Some(row.1))], ..Chunk::default() };
             keep(parts, (group, replica), Some(mark)).await?;
 

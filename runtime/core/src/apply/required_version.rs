@@ -2,12 +2,13 @@
 //!
 //! ```text
 //! Node::machine_version ─a unit that opens the session SESSION, with the version→ log → a row of the state → snapshots, backups
+//!                       └→ the registry ─a restore or a recovery→ the mark of the jump ──┘
 //! ```
 //!
 //! A unit that opens a session never reaches the machine. So releases that do not know this one pass over it, and ignore the row.
 //!
-//! Promise: an older machine neither opens nor imports such a state, nor applies a later entry. The version falls only with the state:
-//! by a restore or a recovery.
+//! Promise: an older machine neither opens nor imports such a state, nor applies a later entry. The version falls only by a restore,
+//! once no member runs a program that has it.
 
 use bytes::Bytes;
 use prost::Message;

@@ -50,9 +50,18 @@ impl Jump {
         let (applied, term) = (LogIndex::new(applied), Term::new(term));
         let index = if Mutation::OldMembersKept.is_on() { LogIndex::ZERO } else { applied };
         let configuration = Configuration { index, ..Configuration::initial(vec![voter]) };
-        let mark = Restored { from: from.get(), time_ms, command };
+        let mark = Restored { from: from.get(), time_ms, command, required_version: 0 };
         let row = (rows::key(Kind::Restored, &[]).into(), mark.encode_to_vec().into());
         Self { from, cut: Cut { applied, term, configuration }, row }
+    }
+
+    /// The state also gets this [required version](super::required_version), unless it has a higher one.
+    #[must_use]
+    pub fn requiring(mut self, required_version: u32) -> Self {
+        // Protobuf merges messages that follow each other.
+        let added = Restored { required_version, ..Restored::default() }.encode_to_vec();
+        self.row.1 = [&self.row.1[..], &added].concat().into();
+        self
     }
 }
 

@@ -374,7 +374,7 @@ impl Command {
                 LayoutCommand::SetProfile(_, profile) if !profile.machines.is_empty() => {
                     WITH_MACHINES
                 }
-                LayoutCommand::SetDisputed(..) => WITH_MACHINES,
+                LayoutCommand::SetDisputed(..) | LayoutCommand::RequireVersion(..) => WITH_MACHINES,
                 LayoutCommand::RemoveNode(_)
                 | LayoutCommand::EndRestore(_)
                 | LayoutCommand::ForgetRestore(_) => WITH_MOMENTS,

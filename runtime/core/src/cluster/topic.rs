@@ -69,6 +69,11 @@ impl<'a> PartitionName<'a> {
         let topic = TopicId(u128::from_str_radix(topic, 16).ok()?);
         Some(Self { kind, topic, index: index.parse().ok()? })
     }
+
+    /// The kind of the topic of the group with this name; empty if it is no partition.
+    pub fn kind_of(name: &'a str) -> &'a str {
+        Self::parse(name).map_or("", |partition| partition.kind)
+    }
 }
 
 impl fmt::Display for PartitionName<'_> {

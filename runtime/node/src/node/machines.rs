@@ -11,11 +11,12 @@ use crate::node::Node;
 
 impl Node {
     /// The lowest [version](crate::StateMachine::machine_version) among all replicas of a group, learners and those being
-    /// added included. Works on any node that knows the group. It asks the registry and every replica, so keep the answer
-    /// until the group is [restored or recovered](crate::GroupHandle::last_restore).
+    /// added included. Works on any node that knows the group. It asks the registry and every replica, so keep the answer.
+    /// It holds for this group id.
     ///
     /// **The group records the answer, and that cannot be undone:** from then on, a replica with an older machine is faulted before
-    /// it applies anything. Below cluster version 7 nothing is recorded, and a warning is logged.
+    /// it applies anything. Below cluster version 7 nothing is recorded. Below 14, or without a registry, a restore or a recovery may
+    /// lose the record. Either is logged as a warning.
     ///
     /// # Errors
     /// A replica's version is still unknown after 5 s: the error names its node. Or the registry does not answer, or has
@@ -41,6 +42,9 @@ impl Node {
     }
 
     async fn require_version(&self, group: GroupId, version: u32) -> Result<(), ReplicaError> {
+        if !machine_calls::require_version(self.parts(), group, version).await? {
+            tracing::warn!(%group, version, "without cluster version 14, ask for the machines' version again after a restore");
+        }
         let elsewhere = || self.group(&self.metadata().groups().get(&group)?.name);
         let handle = self.group_by_id(group).or_else(elsewhere);
         let handle = handle.ok_or(Refusal::UnknownGroup(group))?;

@@ -19,7 +19,7 @@ use super::cluster_routes::Answer;
 use crate::kinds::Kinds;
 
 /// A node whose threads have been silent for this long hangs.
-const SILENCE_MAX: Duration = Duration::from_secs(15);
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(15);
 
 pub(super) fn routes(kinds: Kinds) -> Router<Admin> {
     Router::new()
@@ -57,8 +57,8 @@ async fn readyz_for_kind(
     Extension(kinds): Extension<Kinds>,
     Path(kind): Path<String>,
 ) -> Answer {
-    if !kinds.all().contains(&kind.as_str()) {
-        let known = kinds.all().join(", ");
+    if !kinds.probed().contains(&kind.as_str()) {
+        let known = kinds.probed().join(", ");
         return (
             StatusCode::NOT_FOUND,
             format!("kind {kind:?} is unknown: the kinds are {known}\n"),

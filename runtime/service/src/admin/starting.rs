@@ -5,7 +5,6 @@
 use std::future::pending;
 use std::io;
 use std::os::fd::AsFd;
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -14,7 +13,6 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 use crate::listener::Listener;
-use crate::listener::client_tls::ClientTls;
 use crate::process::descriptors;
 
 /// The name by which log filters know this module.
@@ -28,28 +26,24 @@ const REASON: &str = "this node is still starting: its log says what it waits fo
 /// # Cancellation
 /// Dropping the future drops `start`.
 pub async fn refuse_during<T>(socket: &TcpListener, start: impl Future<Output = T>) -> T {
-    let mut refusing = refuse_later(socket, "admin", None);
+    let mut refusing =
+        refuse_later(socket, |it| Listener::new(it, "admin", descriptors::for_admin()));
     let started = start.await;
     refusing.shutdown().await;
     started
 }
 
-/// Refuses each request on `socket`, from 5 s on and until the result is dropped. `api` names the port.
+/// Refuses each request on `socket`, from 5 s on and until the result is dropped. `listener` gets a duplicate of it.
 pub(crate) fn refuse_later(
     socket: &TcpListener,
-    api: &'static str,
-    tls: Option<Arc<ClientTls>>,
+    listener: impl FnOnce(TcpListener) -> Listener,
 ) -> JoinSet<()> {
     // A task of its own, since the check of the stores blocks the caller's.
     let mut refusing = JoinSet::new();
     match duplicate(socket) {
-        Ok(socket) => {
-            let places =
-                if api == "admin" { descriptors::for_admin() } else { descriptors::for_clients() };
-            refusing.spawn(refuse(Listener::new(socket, api, places).secured(tls)));
-        }
+        Ok(socket) => drop(refusing.spawn(refuse(listener(socket)))),
         Err(error) => {
-            tracing::warn!(target: LOG_TARGET, api, %error, "a port is silent until the start ends")
+            tracing::warn!(target: LOG_TARGET, %error, "a port is silent until the start ends")
         }
     }
     refusing

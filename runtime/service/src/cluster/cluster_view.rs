@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::cluster_report::{ClusterReport, MemberReport};
 use crate::cluster::wording;
-use crate::kinds::{KEYSPACE, Kinds};
+use crate::kinds::{KEYSPACE, Kinds, shown};
 
 /// The first cluster version whose nodes tell each other of their replicas.
 const VERSION_WITH_HEALTH: u32 = 2;
@@ -199,7 +199,7 @@ fn unserved(node: &Node) -> Vec<String> {
     let members = metadata.nodes().iter().filter(|(_, record)| record.is_member());
     for &id in members.map(|(id, _)| id) {
         let kinds = Vec::from_iter(metadata.machines(id).map(|(kind, _)| kind));
-        for kind in kinds.iter().filter(|_| !kinds.contains(&KEYSPACE)) {
+        for kind in kinds.iter().filter(|_| !kinds.contains(&KEYSPACE)).map(|it| shown(it)) {
             if node.fitness().obstacles(kind).contains(&(id, Obstacle::NoListener)) {
                 refusing.entry(kind).or_default().insert(id.get());
             }

@@ -2,7 +2,6 @@
 //!
 //! Promise: while the service lacks one of its topics, or has not taken its port, the node says that it refuses clients, and why.
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,15 +11,16 @@ use polyraft::{
 };
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
-use tokio::task::{JoinError, JoinSet};
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::refusals::{Need, Refusals, kinds};
+use super::refusals::{Need, Refusals};
 use super::settings::{Config, NoSettings};
-use super::supervision::{Supervision, watch_thread};
+use super::supervision::{Failure, Supervision, watch_thread};
+use super::tasks::Tasks;
 use crate::admin::starting;
+use crate::listener::Listener;
 use crate::listener::client_tls::ClientTls;
-use crate::listener::{DRAIN_MAX, Listener};
 use crate::node_command::{BoxError, LOG_TARGET};
 use crate::process::descriptors;
 use crate::server::Server;
@@ -30,10 +30,6 @@ const RETRY_PAUSE_MIN: Duration = Duration::from_millis(250);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(4);
 /// Between two checks of a topic.
 const TOPIC_POLL: Duration = Duration::from_secs(1);
-/// What a task gets beyond the listeners' own bound.
-const DRAIN_SLACK: Duration = Duration::from_millis(500);
-
-type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// What the service of a [`Program`](super::Program) gets of its running node. What it has started goes on after it is dropped.
 pub struct Context<S = NoSettings> {
@@ -43,43 +39,49 @@ pub struct Context<S = NoSettings> {
     refusals: Refusals,
     /// `None` without `server.client_listen`, or once it is taken.
     port: Option<Port>,
-    tasks: mpsc::UnboundedSender<Task>,
+    tasks: Tasks,
     stopping: watch::Receiver<()>,
 }
 
-struct Port {
+/// The port for clients, until the service serves it.
+pub(super) struct Port {
     socket: TcpListener,
     tls: Option<Arc<ClientTls>>,
     /// Dropped to end the answers that say "still starting".
     _refusing: JoinSet<()>,
 }
 
+impl Port {
+    pub fn new(socket: TcpListener, tls: Option<Arc<ClientTls>>) -> Self {
+        let refusing = starting::refuse_later(&socket, |it| listener(it, tls.clone()));
+        Self { socket, tls, _refusing: refusing }
+    }
+}
+
+fn listener(socket: TcpListener, tls: Option<Arc<ClientTls>>) -> Listener {
+    Listener::new(socket, "service", descriptors::for_clients()).secured(tls)
+}
+
 impl<S: 'static> Context<S> {
     pub(super) fn new(
         server: &mut Server,
         (config, refusals): (Arc<Config<S>>, Refusals),
-        socket: Option<TcpListener>,
-        tls: Option<Arc<ClientTls>>,
+        port: Option<Port>,
+        failure: Failure,
     ) -> (Self, Supervision) {
-        let (panicked, panics) = mpsc::channel(1);
-        let ((tasks, spawned), (running, stopping)) =
-            (mpsc::unbounded_channel(), watch::channel(()));
-        let stopped = server.host().stopped();
-        server.host().spawn(run_tasks(spawned, panicked, async move {
+        let ((running, stopping), stopped) = (watch::channel(()), server.host().stopped());
+        let (tasks, drained) = Tasks::new(failure.clone(), async move {
             stopped.await;
             drop(running);
-        }));
-        let port = socket.map(|socket| {
-            let refusing = starting::refuse_later(&socket, "service", tls.clone());
-            Port { socket, tls, _refusing: refusing }
         });
+        server.host().spawn(drained);
         let (node, admin_routes) = (server.node().clone(), server.admin_routes());
         let ((beats, heard), watched) = (mpsc::channel(1), (node.clone(), refusals.clone()));
         let refuse = move |why| watched.1.set_all(&watched.0, &Need::Thread, why);
         server.host().until_stopped(watch_thread(heard, refuse));
         (
             Self { node, config, admin_routes, refusals, port, tasks, stopping },
-            Supervision { panics, beats },
+            Supervision { failure, beats },
         )
     }
 
@@ -105,8 +107,9 @@ impl<S: 'static> Context<S> {
     /// Dropping the future is safe; the topic may be created all the same.
     pub async fn topic(&self, spec: TopicSpec) -> Result<TopicHandle, BoxError> {
         let (topic, kind) = (spec.name(), spec.kind());
-        if kinds(&self.node).all(|known| known != kind) {
-            let known = Vec::from_iter(kinds(&self.node));
+        let known = self.node.config().machines().map(|(kind, _)| kind);
+        let known = Vec::from_iter(known.filter(|kind| !kind.is_empty()));
+        if !known.contains(&kind) {
             return Err(
                 format!("topic {topic:?} has kind {kind:?}; this program has {known:?}").into()
             );
@@ -139,21 +142,45 @@ impl<S: 'static> Context<S> {
     /// The file has no `server.client_listen`, or the port was taken before.
     pub fn serve(&mut self, routes: Router) -> Result<(), BoxError> {
         let Port { socket, tls, .. } = self.take_port()?;
-        let listener = Listener::new(socket, "service", descriptors::for_clients()).secured(tls);
-        self.spawn(listener.serve(routes, self.stopped()));
+        self.spawn(listener(socket, tls).serve(routes, self.stopped()));
         Ok(())
     }
 
-    /// The port of `server.client_listen`, for a server of the service's own. Run that with [`Self::spawn`]. From 5 s after
+    /// Runs a server of the service's own on `server.client_listen`, as a [task](Self::spawn). Returns at once. From 5 s after
     /// the start until this call, the port answers with HTTP's 503.
     ///
+    /// The server must run until [`Self::stopped`]. If it ends before, with or without an error, the node stops and the program fails.
+    ///
     /// # Errors
-    /// As for [`Self::serve`]. Or the file has `server.client_tls`, which this port would ignore.
-    pub fn take_listener(&mut self) -> Result<TcpListener, BoxError> {
+    /// As for [`Self::serve`]. Or the file has `server.client_tls`, which this server would ignore.
+    ///
+    /// # Examples
+    /// ```
+    /// # fn run(mut context: polyraft_service::Context, routes: axum::Router) -> Result<(), polyraft_service::node_command::BoxError> {
+    /// let stopped = context.stopped();
+    /// context.serve_with(|port| async { axum::serve(port, routes).with_graceful_shutdown(stopped).await })
+    /// # }
+    /// ```
+    pub fn serve_with<F, E>(
+        &mut self,
+        server: impl FnOnce(TcpListener) -> F,
+    ) -> Result<(), BoxError>
+    where
+        F: Future<Output = Result<(), E>> + Send + 'static,
+        E: Into<BoxError>,
+    {
         if self.port.as_ref().is_some_and(|port| port.tls.is_some()) {
             return Err("server.client_tls is set, but this program has a server of its own, which does not use it".into());
         }
-        Ok(self.take_port()?.socket)
+        let (server, stopping) = (server(self.take_port()?.socket), self.stopping.clone());
+        self.tasks.spawn(async move {
+            server.await.map_err(Into::<BoxError>::into)?;
+            match stopping.has_changed() {
+                Ok(_) => Err("the service's server has ended before Context::stopped".into()),
+                Err(_stopped) => Ok(()),
+            }
+        });
+        Ok(())
     }
 
     /// The routes of the admin interface, each behind the check of its role, for a server of the service's own. That must provide
@@ -162,11 +189,13 @@ impl<S: 'static> Context<S> {
         self.admin_routes.clone()
     }
 
-    /// Runs a task that a stop waits for, for 8 s after [`Self::stopped`]. A panic in it stops the node, so a task that clients
-    /// depend on should panic, and not return, when it fails.
+    /// Runs a task that a stop waits for, for 8 s after [`Self::stopped`]. A panic in it stops the node, and the program
+    /// fails. After the stop the task is dropped unpolled.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        // After the stop nothing runs any more.
-        let _ = self.tasks.send(Box::pin(task));
+        self.tasks.spawn(async move {
+            task.await;
+            Ok(())
+        });
     }
 
     /// Resolves once the node has transferred its leaderships, and clients must be refused. The node still takes calls.
@@ -219,26 +248,5 @@ async fn watch_topic(
         let partitions = node.metadata().topic(topic.name()).map_or(0, |it| it.partitions());
         let is_lost = |error: &TopicError| matches!(error, TopicError::NoPartition { index, .. } if *index < partitions);
         refuse(topic.partition(0).err().filter(|it| !is_lost(it)).map(|it| it.to_string()));
-    }
-}
-
-/// Runs the tasks that come until `stopped`, and then waits for them.
-async fn run_tasks(
-    mut spawned: mpsc::UnboundedReceiver<Task>,
-    panicked: mpsc::Sender<JoinError>,
-    stopped: impl Future<Output = ()>,
-) {
-    let (mut tasks, mut stopped) = (JoinSet::new(), std::pin::pin!(stopped));
-    loop {
-        tokio::select! {
-            Some(task) = spawned.recv() => drop(tasks.spawn(task)),
-            // The first panic stops the node, and the log has the others.
-            Some(ended) = tasks.join_next() => drop(ended.map_err(|panic| panicked.try_send(panic))),
-            () = &mut stopped => break,
-        }
-    }
-    let all = async { while tasks.join_next().await.is_some() {} };
-    if timeout(DRAIN_MAX + DRAIN_SLACK, all).await.is_err() {
-        tracing::warn!(target: LOG_TARGET, tasks = tasks.len(), "tasks of the service do not end, and are dropped");
     }
 }

@@ -5,6 +5,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use polyraft::Node;
 
+use crate::kinds;
+use crate::node_command::LOG_TARGET;
+
 /// What a service may lack. The first is the one that is shown.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Need {
@@ -20,15 +23,12 @@ pub(super) enum Need {
 #[derive(Clone, Default)]
 pub(super) struct Refusals(Arc<Mutex<BTreeMap<String, BTreeMap<Need, String>>>>);
 
-/// The kinds of topics that a node's program has.
-pub(super) fn kinds(node: &Node) -> impl Iterator<Item = &str> {
-    node.config().machines().map(|(kind, _)| kind).filter(|kind| !kind.is_empty())
-}
-
 impl Refusals {
     /// As [`Self::set`], for all kinds.
     pub fn set_all(&self, node: &Node, need: &Need, why: Option<String>) {
-        kinds(node).for_each(|kind| self.set(node, kind, need.clone(), why.clone()));
+        node.config()
+            .machines()
+            .for_each(|(kind, _)| self.set(node, kind, need.clone(), why.clone()));
     }
 
     /// Says why the service of `kind` lacks something, or with `None` that it has it.
@@ -43,7 +43,12 @@ impl Refusals {
         let now = reasons.values().next();
         // A service may have set a refusal of its own.
         if now != before.as_ref() {
+            let kind = kinds::shown(kind);
             node.fitness().set_refusal(kind, now.map(String::as_str));
+            // Every start has that one.
+            if let Some((_, why)) = reasons.first_key_value().filter(|it| *it.0 != Need::Server) {
+                tracing::warn!(target: LOG_TARGET, kind, why, "the service refuses its clients");
+            }
         }
     }
 }

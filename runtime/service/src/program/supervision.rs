@@ -9,32 +9,60 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use tokio::sync::mpsc;
-use tokio::task::JoinError;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
+use crate::admin::probes::SILENCE_MAX;
 use crate::node_command::BoxError;
 
 /// Between two signs of life of the service's thread.
 const BEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// As for the node's own threads.
-const SILENCE_MAX: Duration = Duration::from_secs(15);
+
+/// The first failure of a service's tasks. The log has the others. Clones share it.
+#[derive(Clone, Default)]
+pub(super) struct Failure(watch::Sender<Option<String>>);
+
+impl Failure {
+    pub fn set(&self, why: String) {
+        self.0.send_modify(|first| *first = first.take().or(Some(why)));
+    }
+
+    pub fn first(&self) -> Option<BoxError> {
+        self.0.borrow().clone().map(BoxError::from)
+    }
+
+    async fn wait(&self) -> Option<BoxError> {
+        drop(self.0.subscribe().wait_for(Option::is_some).await);
+        self.first()
+    }
+}
+
+/// Runs `work`, and makes an error of its panic. `what` begins that error.
+pub(super) async fn contained(
+    what: &str,
+    work: impl Future<Output = Result<(), BoxError>>,
+) -> Result<(), BoxError> {
+    let mut work = pin!(work);
+    poll_fn(|context| {
+        let polled = catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(context)));
+        polled.unwrap_or_else(|panic| {
+            let text = panic.downcast_ref::<String>().map(String::as_str);
+            let text = text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("no message");
+            Poll::Ready(Err(format!("{what} has panicked: {text}").into()))
+        })
+    })
+    .await
+}
 
 /// The service's ends of its supervision.
 pub(super) struct Supervision {
-    /// Of the service's tasks.
-    pub panics: mpsc::Receiver<JoinError>,
+    pub failure: Failure,
     pub beats: mpsc::Sender<()>,
 }
 
 impl Supervision {
     /// Runs `service`. Returns only once it, or one of its tasks, has failed.
-    pub async fn run(mut self, service: impl Future<Output = Result<(), BoxError>>) -> BoxError {
-        let mut service = pin!(service);
-        let contained = poll_fn(|context| {
-            let polled = catch_unwind(AssertUnwindSafe(|| service.as_mut().poll(context)));
-            polled.unwrap_or_else(|_| Poll::Ready(Err("the service has panicked".into())))
-        });
+    pub async fn run(self, service: impl Future<Output = Result<(), BoxError>>) -> BoxError {
         let beat = async {
             while self.beats.send(()).await.is_ok() {
                 sleep(BEAT_INTERVAL).await;
@@ -42,8 +70,8 @@ impl Supervision {
             pending().await
         };
         tokio::select! {
-            Err(error) = contained => error,
-            Some(panic) = self.panics.recv() => panic.into(),
+            Err(error) = contained("the service", service) => error,
+            Some(error) = self.failure.wait() => error,
             never = beat => never,
         }
     }
@@ -66,9 +94,9 @@ mod tests {
 
     use super::*;
 
-    fn supervision() -> (Supervision, mpsc::Sender<JoinError>, mpsc::Receiver<()>) {
-        let ((panicked, panics), (beats, heard)) = (mpsc::channel(1), mpsc::channel(1));
-        (Supervision { panics, beats }, panicked, heard)
+    fn supervision() -> (Supervision, mpsc::Receiver<()>) {
+        let (beats, heard) = mpsc::channel(1);
+        (Supervision { failure: Failure::default(), beats }, heard)
     }
 
     #[tokio::test(start_paused = true)]
@@ -76,18 +104,18 @@ mod tests {
         let failed = supervision().0.run(async { Err("no stamps".into()) }).await;
         assert_eq!(failed.to_string(), "no stamps");
         let panicked = supervision().0.run(async { panic!("out of ink") }).await;
-        assert_eq!(panicked.to_string(), "the service has panicked");
+        assert_eq!(panicked.to_string(), "the service has panicked: out of ink");
         assert!(timeout(10 * SILENCE_MAX, supervision().0.run(async { Ok(()) })).await.is_err());
 
-        let (supervision, panicked, _heard) = supervision();
-        let task = tokio::spawn(async { panic!("out of paper") });
-        panicked.send(task.await.unwrap_err()).await.unwrap();
-        assert!(supervision.run(pending()).await.to_string().contains("out of paper"));
+        let (supervision, _heard) = supervision();
+        supervision.failure.set("out of paper".into());
+        supervision.failure.set("a consequence".into());
+        assert_eq!(supervision.run(pending()).await.to_string(), "out of paper");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_thread_that_is_not_heard_refuses_clients_until_it_is() {
-        let ((supervision, _, heard), is_refusing) = (supervision(), RefCell::new(Vec::new()));
+        let ((supervision, heard), is_refusing) = (supervision(), RefCell::new(Vec::new()));
         let service = async {
             sleep(2 * SILENCE_MAX).await;
             assert!(timeout(3 * SILENCE_MAX, supervision.run(pending())).await.is_err());

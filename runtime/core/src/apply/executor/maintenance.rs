@@ -5,6 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::{ApplyFault, Executor, QueryError};
 use crate::apply::files;
+use crate::apply::required_version;
 use crate::apply::rows::{self, Kind};
 use crate::entry::LogEntry;
 use crate::error::panic_text;
@@ -40,6 +41,7 @@ impl Executor {
         let Some(mark) = self.state.reserved(|state| rows::get::<Restored>(state, &key))? else {
             return Ok(false);
         };
+        required_version::check(&*self.machine, mark.required_version)?;
         let applied = self.applied();
         // Entry 1 has no command, so a group that is made anew, and empty, goes on from there.
         if let Some(own) =
@@ -62,7 +64,9 @@ impl Executor {
     #[cold]
     pub(super) fn before_entry(&mut self, entry: &LogEntry) -> Result<(), ApplyFault> {
         let mark = self.pending.as_mut().and_then(|pending| pending.restored.take());
-        let Some(Restored { from, time_ms, command }) = mark else { return Ok(()) };
+        let Some(Restored { from, time_ms, command, required_version }) = mark else {
+            return Ok(());
+        };
         self.advance_time(time_ms);
         self.state.last_restore = Some(Restore::new(LogIndex::new(from), entry.index.prev()));
         let (group, time_ms, index, term) = (self.group, self.time_ms, entry.index, entry.term);
@@ -82,6 +86,7 @@ impl Executor {
         }
         self.state.reserved(|state| {
             self.feed.lose(state, from, index.prev().get())?;
+            required_version::raise(state, required_version)?;
             state.delete(&rows::key(Kind::Restored, &[]))
         })?;
         Ok(self.extend_feed(index)?)

@@ -125,8 +125,9 @@ impl Registry {
             record.placement = placement;
             (record.first, record.is_settled) = (Vec::new(), false);
         });
-        let first_new_learner = seed;
-        self.change_layout(group, |it| *it = Layout { source, seed, first_new_learner, ..layout });
+        let (first_new_learner, required_version) = (seed, self.version_after_restore(group));
+        let layout = Layout { source, seed, first_new_learner, required_version, ..layout };
+        self.change_layout(group, |it| *it = layout);
         self.plan(group);
         if let Some(topic) = topic {
             self.restore_topic(topic, restoration.settings);

@@ -45,6 +45,8 @@ pub(crate) struct Layout {
     pub(crate) open_restore: Option<Box<OpenRestore>>,
     /// Whether its replicas differ, and no majority agrees.
     pub(crate) is_disputed: bool,
+    /// The highest version of its machines that a caller was told of.
+    pub(crate) required_version: u32,
 }
 
 /// What a node's configuration says about its share of the replicas.
@@ -87,6 +89,8 @@ pub enum LayoutCommand {
     ForgetRestore(BTreeSet<GroupId>),
     /// A comparison has found whether a group's replicas differ without a majority. Needs cluster version 14.
     SetDisputed(GroupId, bool),
+    /// A caller is told that all of a group's machines have this version. Likewise.
+    RequireVersion(GroupId, u32),
 }
 
 /// A checked removal of a node.
@@ -245,6 +249,9 @@ impl Registry {
                     self.find(group)?;
                 }
                 self.change_layout(group, |layout| layout.is_disputed = is_disputed);
+            }
+            LayoutCommand::RequireVersion(group, version) => {
+                self.require_version(group, version)?
             }
             LayoutCommand::Pause => self.is_paused = true,
             LayoutCommand::Cancel => {

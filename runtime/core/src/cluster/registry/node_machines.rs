@@ -2,7 +2,7 @@
 //!
 //! Promise: a node that announces nothing can run every group. A replica is never taken from a node because of its program, since
 //! a restart with the right one mends that.
-//! Not here: the version that a group's log demands ([`crate::apply::required_version`]).
+//! Not here: how a replica keeps an older machine out ([`crate::apply::required_version`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,22 +18,49 @@ impl Registry {
         machines.map(|(kind, version)| (kind.as_str(), *version))
     }
 
+    /// The version that a restore or a recovery must go on demanding of a group's machines, since callers may have kept it.
+    #[doc(hidden)]
+    pub fn required_version(&self, group: GroupId) -> u32 {
+        self.layouts.get(&group).map_or(0, |layout| layout.required_version)
+    }
+
+    pub(super) fn require_version(&mut self, group: GroupId, version: u32) -> Result<(), Refusal> {
+        self.find(group)?;
+        self.change_layout(group, |it| it.required_version = it.required_version.max(version));
+        Ok(())
+    }
+
+    /// The required version, or less if every member has gone back to an older program. Then no caller has kept the higher one.
+    pub(super) fn version_after_restore(&self, group: GroupId) -> u32 {
+        let kind = PartitionName::kind_of(&self.groups[&group].name);
+        let version = |node: &NodeId| match self.profiles.get(node).map(|it| &it.machines) {
+            Some(machines) if !machines.is_empty() => machines.get(kind).copied().unwrap_or(0),
+            _ => u32::MAX,
+        };
+        let members =
+            self.nodes.iter().filter(|(_, record)| record.is_member() && record.data != 0);
+        let highest = members.map(|(node, _)| version(node)).max();
+        self.required_version(group).min(highest.unwrap_or(0))
+    }
+
     /// The members that cannot run a new group of this kind.
     #[doc(hidden)]
     pub fn nodes_without(&self, kind: &str) -> BTreeSet<NodeId> {
         self.nodes_below(kind, 0)
     }
 
-    /// The members that must get no replica of a group: they lack its kind, or their machine is older than all that it has now.
+    /// The members that must get no replica of a group: they lack its kind, or their machine is older than it requires, or than all
+    /// that it has now.
     pub(crate) fn nodes_unfit_for(&self, group: GroupId) -> BTreeSet<NodeId> {
         let Some(record) = self.groups.get(&group).filter(|_| group != REGISTRY_GROUP) else {
             return BTreeSet::new();
         };
-        let kind = PartitionName::parse(&record.name).map_or("", |name| name.kind);
+        let kind = PartitionName::kind_of(&record.name);
         let version = |node| self.profiles.get(node)?.machines.get(kind).copied();
         let holders = record.wished_nodes();
         let lowest = holders.iter().filter_map(version).min();
-        let mut unfit = self.nodes_below(kind, lowest.unwrap_or(0));
+        let mut unfit =
+            self.nodes_below(kind, lowest.unwrap_or(0).max(self.required_version(group)));
         unfit.retain(|node| !holders.contains(node));
         unfit
     }
@@ -57,7 +84,8 @@ impl Registry {
         refuse_any(&self.nodes_unfit_for(group), &nodes)
     }
 
-    /// Pins the groups without a topic to their other nodes, if `node` has just joined and cannot run them. It would block their changes.
+    /// If `node` has just joined and cannot run groups without a topic, it would block their changes. So a move to it is taken back,
+    /// and any other such group is pinned to its other nodes.
     pub(super) fn keep_plain_groups_off(&mut self, node: NodeId) {
         let unfit = self.nodes_without("");
         if !unfit.contains(&node) {
@@ -78,8 +106,11 @@ impl Registry {
             is_pinned.then_some((*group, nodes))
         });
         for (group, nodes) in Vec::from_iter(pinned) {
-            self.change_group(group, |record| record.placement = Placement::Nodes(nodes));
-            self.plan(group);
+            let is_everywhere = self.groups[&group].placement == Placement::Everywhere;
+            if is_everywhere || self.cancel_move(group).is_err() {
+                self.change_group(group, |record| record.placement = Placement::Nodes(nodes));
+                self.plan(group);
+            }
         }
     }
 

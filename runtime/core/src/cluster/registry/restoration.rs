@@ -86,6 +86,7 @@ impl Restoration {
             first_new_learner: none,
             open_restore: None,
             is_disputed: false,
+            required_version: 0,
             ..registry.layout(group)
         };
         Self { placement: record.placement.clone(), layout, ..self }

@@ -87,6 +87,7 @@ pub(super) fn layout_to_proto(layout: &Layout) -> Option<proto::Layout> {
         seed: layout.seed.get(),
         voters_asked: layout.voters_asked.into(),
         is_disputed: layout.is_disputed,
+        required_version: layout.required_version,
         open_restore: layout.open_restore.as_ref().map(|it| proto::OpenRestore {
             earlier_voters: raw_nodes(&it.earlier_voters),
             earlier_quorum: it.earlier_quorum.into(),
@@ -109,6 +110,7 @@ pub(super) fn layout_from_proto(raw: proto::Layout) -> Result<Layout, CodecError
         seed: ReplicaId::new(raw.seed),
         voters_asked: count(raw.voters_asked)?,
         is_disputed: raw.is_disputed,
+        required_version: raw.required_version,
         open_restore: raw.open_restore.map(open_restore_from_proto).transpose()?.map(Box::new),
     })
 }
@@ -268,6 +270,10 @@ pub(super) fn command_to_proto(command: &LayoutCommand) -> proto::ChangeLayout {
             raw.group = group.get();
             if *is_disputed { Kind::Dispute } else { Kind::EndDispute }
         }
+        LayoutCommand::RequireVersion(group, version) => {
+            (raw.group, raw.version) = (group.get(), *version);
+            Kind::RequireVersion
+        }
         LayoutCommand::Resume => Kind::Resume,
         LayoutCommand::Pause => Kind::Pause,
         LayoutCommand::Cancel => Kind::Cancel,
@@ -300,6 +306,7 @@ pub(super) fn command_from_proto(raw: proto::ChangeLayout) -> Result<LayoutComma
         Kind::ForgetRestore => LayoutCommand::ForgetRestore(groups?),
         Kind::Dispute => LayoutCommand::SetDisputed(group?, true),
         Kind::EndDispute => LayoutCommand::SetDisputed(group?, false),
+        Kind::RequireVersion => LayoutCommand::RequireVersion(group?, raw.version),
         Kind::Resume => LayoutCommand::Resume,
         Kind::Pause => LayoutCommand::Pause,
         Kind::Cancel => LayoutCommand::Cancel,

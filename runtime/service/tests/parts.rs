@@ -1,0 +1,106 @@
+//! Goal: a service with its own runtime, server and recorder takes the parts of a `Program`, and its failures are the program's.
+//!
+//! Method: programs in this process, one after the other, since they share its signals.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use polyraft::certificates::{CertificateAuthority, Validity};
+use polyraft::{ApplyContext, ApplyError, Bytes, NodeId, Response, State, StateMachine};
+use polyraft_api::admin_client::get;
+use polyraft_harness::layout::{Addresses, ClusterLayout};
+use polyraft_service::{Context, NodeArgs, Program, metrics_builder};
+use rustix::process::{Signal, getpid, kill_process};
+use tokio::time::{sleep, timeout};
+
+const DEADLINE: Duration = Duration::from_secs(120);
+
+struct Echo;
+
+impl StateMachine for Echo {
+    fn apply(
+        &mut self,
+        _: &mut dyn State,
+        _: &ApplyContext,
+        command: &[u8],
+    ) -> Result<Response, ApplyError> {
+        Ok(Response::Accepted(Bytes::copy_from_slice(command)))
+    }
+
+    fn query(&self, _: &dyn State, _: &[u8]) -> Result<Bytes, ApplyError> {
+        Ok(Bytes::new())
+    }
+}
+
+/// One node with the group `default`, and a recorder that has one counter.
+fn prepare(dir: &tempfile::TempDir) -> (Program, NodeArgs, Addresses) {
+    let layout = ClusterLayout::new(dir.path(), "parts", 1).unwrap();
+    let authority = CertificateAuthority::create("parts", Validity::default()).unwrap();
+    authority.save(&layout.certs).unwrap();
+    authority.issue(NodeId::new(1)).unwrap().save(&layout.certs).unwrap();
+    std::fs::write(layout.config_file(1), layout.configuration(1, &[1])).unwrap();
+    let recorder = metrics_builder().unwrap().build_recorder();
+    metrics::with_local_recorder(&recorder, || metrics::counter!("stamps_total").increment(7));
+    let program = Program::new("parts").named_groups(0, |_, _| Echo).metrics(recorder.handle());
+    (program, NodeArgs::new(layout.config_file(1)), layout.nodes[0])
+}
+
+/// Waits until a page, or its refusal, has this text.
+async fn shows(address: SocketAddr, path: &str, text: &str) {
+    let mut seen = String::new();
+    let asking = async {
+        while !seen.contains(text) {
+            sleep(Duration::from_millis(20)).await;
+            seen = match get(&address.to_string(), path).await {
+                Ok(page) => format!("200 {}", String::from_utf8_lossy(&page)),
+                Err(error) => error.reason().unwrap_or_default().to_owned(),
+            };
+        }
+    };
+    let outcome = timeout(DEADLINE, asking).await;
+    assert!(outcome.is_ok(), "{path} lacks {text:?}: {seen}");
+}
+
+async fn a_server_that_ends_fails_the_program() {
+    let dir = tempfile::tempdir().unwrap();
+    let (program, args, _) = prepare(&dir);
+    let service =
+        async |mut context: Context| context.serve_with(|_| async { std::io::Result::Ok(()) });
+    let failure = timeout(DEADLINE, program.run(args, service)).await.unwrap().unwrap_err();
+    assert_eq!(failure.to_string(), "the service's server has ended before Context::stopped");
+}
+
+async fn the_parts_serve_and_a_panic_in_the_stop_fails_the_program() {
+    let dir = tempfile::tempdir().unwrap();
+    let (program, args, Addresses { client, admin, .. }) = prepare(&dir);
+    let service = async |mut context: Context| {
+        shows(admin, "/readyz/keyspace", "has not begun to serve its port").await;
+        let (routes, stopped) = (context.admin_routes(), context.stopped());
+        let routes = routes.into_make_service_with_connect_info::<SocketAddr>();
+        context.serve_with(|port| async {
+            axum::serve(port, routes).with_graceful_shutdown(stopped).await
+        })?;
+        shows(admin, "/readyz/keyspace", "200 ok").await;
+        shows(client, "/metrics", "stamps_total 7").await;
+        assert_eq!(
+            context.node().ensure_group("default").await?.propose("echo").await?.response,
+            Response::Accepted("echo".into())
+        );
+
+        let stopped = context.stopped();
+        context.spawn(async {
+            stopped.await;
+            panic!("out of paper")
+        });
+        Ok(kill_process(getpid(), Signal::TERM)?)
+    };
+    let failure = timeout(4 * DEADLINE, program.run(args, service)).await.unwrap().unwrap_err();
+    assert_eq!(failure.to_string(), "a task of the service has panicked: out of paper");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_service_takes_the_parts() {
+    // After any stop, a signal ends the process.
+    the_parts_serve_and_a_panic_in_the_stop_fails_the_program().await;
+    a_server_that_ends_fails_the_program().await;
+}
