@@ -221,11 +221,14 @@ fn groups_without_a_topic_stay_off_nodes_that_join_without_their_machine() {
         let mut cluster = start(&[("", 0); 3]).await;
         let node = cluster.node(1).api.clone();
         let group = node.add_group("everywhere", []).await.unwrap();
-        let moving = node.add_group("moving", [1, 2, 3].map(NodeId::new)).await.unwrap();
+        let on_three = node.add_group("on-three", [1, 2, 3].map(NodeId::new)).await.unwrap();
+        let moving = [on_three, node.add_group("on-all", []).await.unwrap()];
         for id in [4, 5] {
             node.add_node(NodeId::new(id), format!("node-{id}:1")).await.unwrap();
         }
-        node.move_group(moving, [1, 2, 4].map(NodeId::new)).await.unwrap();
+        for group in moving {
+            node.move_group(group, [1, 2, 4].map(NodeId::new)).await.unwrap();
+        }
         cluster.options.settings.profile.machines = [("bank".to_owned(), 1)].into();
         cluster.options.service = Arc::new(|_| Some(Box::new(NoMachine::new("only a bank"))));
         cluster.list(5);
@@ -249,10 +252,9 @@ fn groups_without_a_topic_stay_off_nodes_that_join_without_their_machine() {
                 && record.replicas.len() == 3
         })
         .await;
-        assert_eq!(
-            [group, moving].map(|it| hosts(&node, &[it])),
-            [[1, 2, 3].into(), [1, 2, 3].into()]
-        );
+        for group in moving.into_iter().chain([group]) {
+            assert_eq!(hosts(&node, &[group]), [1, 2, 3].into(), "{group}");
+        }
         drop(node);
         cluster.stop().await;
     });
@@ -365,6 +367,32 @@ fn an_earlier_backup_takes_the_version_back_only_when_all_nodes_have_gone_back()
         }
         cluster.stop().await;
     });
+}
+
+#[test]
+fn a_restore_leaves_out_whichever_node_has_gone_back_and_names_a_newer_one_that_is_down() {
+    for old in 1..=3 {
+        simulate(async {
+            backup::transfer::block_in_place();
+            let (mut cluster, dir) = (start(&[("bank", 2); 3]).await, tempfile::tempdir().unwrap());
+            let group = create(&cluster.node(1).api, 1).await[0];
+            cluster.node(1).api.backup(dir.path(), BackupOptions::default()).await.unwrap();
+            assert_eq!(cluster.node(1).api.machine_version(group).await, Ok(2));
+            run(&mut cluster, old, ("bank", 1), 0).await;
+            cluster.node(1).api.restore(dir.path(), replacing()).await.unwrap();
+            write(&cluster, old, "new").await;
+            assert!(!MISREAD.get() && !hosts(&cluster.node(1).api, &[group]).contains(&old));
+
+            let [second, newer] = [old % 3 + 1, (old + 1) % 3 + 1];
+            run(&mut cluster, second, ("bank", 1), 0).await;
+            let _down = cluster.crash_node(newer).await;
+            sleep(DEADLINE).await;
+            let refused = cluster.node(old).api.restore(dir.path(), replacing()).await.unwrap_err();
+            let refused = polyraft::with_causes(&refused);
+            assert!(refused.contains(&format!("node {newer} ")), "{refused}");
+            cluster.stop().await;
+        });
+    }
 }
 
 #[test]

@@ -57,7 +57,7 @@ pub(super) async fn look(
     let down = restoration.awaits(&registry);
     let nowhere = || "no node can take it: see their disks and `limits.groups_max`".to_owned();
     target.obstacle = (target.obstacle)
-        .or(missing_machine(&registry, &restoration))
+        .or(missing_machine(&registry, &restoration, &running))
         .or(down.map(|node| format!("node {node} does not run. {ADVICE}")))
         .or(restoration.is_nowhere().then(nowhere));
     target.warning = warning(&registry, &restoration, &running);
@@ -80,14 +80,23 @@ async fn prepared(parts: &Arc<NodeParts>) -> Outcome<Arc<Registry>> {
     starting.map_or(Ok(registry), |node| Err(Unavailable(format!("node {node} is still joining"))))
 }
 
-/// Why a group cannot be restored, if no member has its state machine.
-fn missing_machine(registry: &Registry, restoration: &Restoration) -> Option<String> {
+/// Why a group cannot be restored, if no member that runs has its state machine.
+fn missing_machine(
+    registry: &Registry,
+    restoration: &Restoration,
+    running: &BTreeSet<NodeId>,
+) -> Option<String> {
     let kind = restoration.kind();
-    let unfit = registry.nodes_without(kind);
+    let unfit = registry.nodes_unfit_to_restore(restoration.name());
     let what =
         if kind.is_empty() { "groups without a topic".into() } else { format!("kind {kind:?}") };
-    let lacks_all = registry.joined_members().all(|node| unfit.contains(&node));
-    lacks_all.then(|| format!("no node's program has a state machine for {what}"))
+    let lacks_all = !unfit.is_empty() && running.is_subset(&unfit);
+    lacks_all.then(|| match registry.joined_members().find(|node| !unfit.contains(node)) {
+        None => format!("no node's program has a state machine for {what}"),
+        Some(node) => format!(
+            "the nodes that run lack the state machine for {what}, or the version that node {node} has: start that node, or remove it"
+        ),
+    })
 }
 
 /// With the members that run.
@@ -99,7 +108,7 @@ fn fitted(
     let mut usages = metadata_calls::usages(parts);
     usages.retain(|node, _| is_connected(parts, *node));
     let full = usages.iter().filter(|(_, it)| it.disk.is_some_and(planner::is_too_full));
-    let unfit = registry.nodes_without(restoration.kind());
+    let unfit = registry.nodes_unfit_to_restore(restoration.name());
     let nodes = RestoreNodes {
         running: registry.joined_members().filter(|node| is_connected(parts, *node)).collect(),
         full: full.map(|(node, _)| *node).collect(),

@@ -15,12 +15,12 @@ impl Node {
     /// It holds for this group id.
     ///
     /// **The group records the answer, and that cannot be undone:** from then on, a replica with an older machine is faulted before
-    /// it applies anything. Below cluster version 7 nothing is recorded. Below 14, or without a registry, a restore or a recovery may
-    /// lose the record. Either is logged as a warning.
+    /// it applies anything. Below cluster version 7 nothing is recorded. Below 14, or without a registry, a restore may
+    /// lose the record. Either is logged as a warning. A recovery loses it if the survivor has not read it, so ask again after one.
     ///
     /// # Errors
     /// A replica's version is still unknown after 5 s: the error names its node. Or the registry does not answer, or has
-    /// no such group. Or the group commits nothing.
+    /// no such group. Or the group commits nothing; the version may be recorded all the same.
     ///
     /// # Cancellation
     /// Dropping the future is safe.

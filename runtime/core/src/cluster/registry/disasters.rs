@@ -82,7 +82,7 @@ impl Registry {
         let replaced = restoration.other_topic(self).map(|other| (other.id, other.epoch));
         let Restoration { group, name, placement, layout, topic, generation, running, .. } =
             restoration;
-        let existing = self.group_named(&name);
+        let (existing, unfit) = (self.group_named(&name), self.nodes_unfit_to_restore(&name));
         if existing.map_or(0, |it| self.groups[&it].generation) != generation {
             return Err(Refusal::Outdated);
         }
@@ -105,7 +105,8 @@ impl Registry {
         let may_receive = |node: &NodeId| {
             running.contains(node) && !layout.learners.contains(node) && self.nodes[node].data != 0
         };
-        let nodes: Vec<NodeId> = self.nodes_of(&record).into_iter().filter(may_receive).collect();
+        let nodes =
+            Vec::from_iter((&self.nodes_of(&record) - &unfit).into_iter().filter(may_receive));
         let any =
             nodes.get(group.get() as usize % nodes.len().max(1)).ok_or(Refusal::NoNodes(group))?;
         let node = layout.leader.filter(|leader| nodes.contains(leader)).unwrap_or(*any);

@@ -43,6 +43,13 @@ impl Registry {
         self.required_version(group).min(highest.unwrap_or(0))
     }
 
+    /// The members that cannot run the group with this name once it is restored.
+    #[doc(hidden)]
+    pub fn nodes_unfit_to_restore(&self, name: &str) -> BTreeSet<NodeId> {
+        let version = self.group_named(name).map_or(0, |group| self.version_after_restore(group));
+        self.nodes_below(PartitionName::kind_of(name), version)
+    }
+
     /// The members that cannot run a new group of this kind.
     #[doc(hidden)]
     pub fn nodes_without(&self, kind: &str) -> BTreeSet<NodeId> {
@@ -91,23 +98,23 @@ impl Registry {
         if !unfit.contains(&node) {
             return;
         }
-        let pinned = self.groups.iter().filter_map(|(group, record)| {
+        let blocked = self.groups.iter().filter_map(|(group, record)| {
             let is_plain = *group != REGISTRY_GROUP && PartitionName::parse(&record.name).is_none();
             let has_replica = record.replicas.values().any(|replica| replica.node == node);
             // A member that describes itself for the first time after an upgrade keeps what it has.
             let is_new = !(has_replica && record.is_settled)
                 && record.first.iter().all(|it| it.node != node);
-            let mut nodes = self.nodes_of(record);
-            let is_pinned = is_plain
-                && is_new
-                && !record.is_removed
-                && nodes.remove(&node)
-                && !nodes.is_subset(&unfit);
-            is_pinned.then_some((*group, nodes))
+            let nodes = self.nodes_of(record);
+            let is_in_way = is_plain && is_new && !record.is_removed && nodes.contains(&node);
+            (is_in_way && !nodes.is_subset(&unfit)).then_some(*group)
         });
-        for (group, nodes) in Vec::from_iter(pinned) {
-            let is_everywhere = self.groups[&group].placement == Placement::Everywhere;
-            if is_everywhere || self.cancel_move(group).is_err() {
+        for group in Vec::from_iter(blocked) {
+            if self.groups[&group].placement != Placement::Everywhere {
+                // It may have no move, or have had that node before it.
+                let _ = self.cancel_move(group);
+            }
+            let mut nodes = self.nodes_of(&self.groups[&group]);
+            if nodes.remove(&node) && !nodes.is_empty() {
                 self.change_group(group, |record| record.placement = Placement::Nodes(nodes));
                 self.plan(group);
             }

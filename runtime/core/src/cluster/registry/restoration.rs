@@ -230,7 +230,7 @@ impl Restoration {
                         && (existing.is_some() || !nodes.full.contains(node))
                 }
             };
-            let unfit = registry.nodes_without(self.kind());
+            let unfit = registry.nodes_unfit_to_restore(&self.name);
             self.replace_nodes(
                 |node, is_named| stays(node, is_named) && !unfit.contains(node),
                 refill,
