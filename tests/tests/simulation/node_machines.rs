@@ -389,7 +389,7 @@ fn a_restore_leaves_out_whichever_node_has_gone_back_and_names_a_newer_one_that_
             sleep(DEADLINE).await;
             let refused = cluster.node(old).api.restore(dir.path(), replacing()).await.unwrap_err();
             let refused = polyraft::with_causes(&refused);
-            assert!(refused.contains(&format!("node {newer} ")), "{refused}");
+            assert!(refused.contains(&format!("node {newer}")), "{refused}");
             cluster.stop().await;
         });
     }

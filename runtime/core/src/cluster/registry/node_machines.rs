@@ -109,12 +109,15 @@ impl Registry {
             (is_in_way && !nodes.is_subset(&unfit)).then_some(*group)
         });
         for group in Vec::from_iter(blocked) {
+            let replicas = self.groups[&group].replicas.values();
+            let others = BTreeSet::from_iter(replicas.map(|it| it.node).filter(|it| *it != node));
             if self.groups[&group].placement != Placement::Everywhere {
                 // It may have no move, or have had that node before it.
                 let _ = self.cancel_move(group);
             }
-            let mut nodes = self.nodes_of(&self.groups[&group]);
-            if nodes.remove(&node) && !nodes.is_empty() {
+            let wished = self.nodes_of(&self.groups[&group]);
+            let nodes = &wished - &(&unfit - &others);
+            if nodes != wished && !nodes.is_empty() {
                 self.change_group(group, |record| record.placement = Placement::Nodes(nodes));
                 self.plan(group);
             }
