@@ -4,7 +4,7 @@
 //! POST /chaos/faults → id      GET → effects counted so far      DELETE /chaos/faults/{id}
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -117,11 +117,7 @@ impl Injection {
     /// The node cannot be asked, or does not know it.
     pub async fn effects(&self) -> Result<Effects, InjectionError> {
         let (admin, id) = (self.admin, self.id);
-        let request = Authorized { method: "GET", path: PATH, token: &self.token, body: "" };
-        let answer = send(&admin.to_string(), request).await?;
-        let listed: Vec<Effects> = serde_json::from_slice(&answer)
-            .map_err(|source| InjectionError::Answer { admin, source })?;
-        let listed = listed.into_iter().find(|listed| listed.id == id);
+        let listed = list(admin, &self.token).await?.into_iter().find(|listed| listed.id == id);
         listed.ok_or(InjectionError::Forgotten { admin, id })
     }
 
@@ -135,11 +131,59 @@ impl Injection {
     /// # Errors
     /// The node cannot be reached, or does not know it.
     pub async fn end(&self) -> Result<(), InjectionError> {
-        let path = format!("{PATH}/{}", self.id);
-        let request = Authorized { method: "DELETE", path: &path, token: &self.token, body: "" };
-        send(&self.admin.to_string(), request).await?;
+        end(self.admin, &self.token, self.id).await
+    }
+}
+
+/// The faults that a node had before a run. A run that is dropped leaves its own in force: this ends them.
+pub struct EarlierFaults {
+    admin: SocketAddr,
+    token: String,
+    ids: BTreeSet<u64>,
+}
+
+/// Never prints the token.
+impl std::fmt::Debug for EarlierFaults {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("EarlierFaults")
+            .field("admin", &self.admin)
+            .field("ids", &self.ids)
+            .finish_non_exhaustive()
+    }
+}
+
+impl EarlierFaults {
+    /// Those in force on the node at `admin`.
+    ///
+    /// # Errors
+    /// The node cannot be asked, or takes no faults.
+    pub async fn of(admin: SocketAddr, token: &str) -> Result<Self, InjectionError> {
+        let in_force = list(admin, token).await?.into_iter().filter(Effects::is_in_force);
+        Ok(Self { admin, token: token.to_owned(), ids: in_force.map(|it| it.id).collect() })
+    }
+
+    /// Ends every other fault of that node.
+    ///
+    /// # Errors
+    /// The node cannot be reached.
+    pub async fn end_later_ones(self) -> Result<(), InjectionError> {
+        for id in &Self::of(self.admin, &self.token).await?.ids - &self.ids {
+            end(self.admin, &self.token, id).await?;
+        }
         Ok(())
     }
+}
+
+async fn list(admin: SocketAddr, token: &str) -> Result<Vec<Effects>, InjectionError> {
+    let request = Authorized { method: "GET", path: PATH, token, body: "" };
+    let answer = send(&admin.to_string(), request).await?;
+    serde_json::from_slice(&answer).map_err(|source| InjectionError::Answer { admin, source })
+}
+
+async fn end(admin: SocketAddr, token: &str, id: u64) -> Result<(), InjectionError> {
+    let path = format!("{PATH}/{id}");
+    send(&admin.to_string(), Authorized { method: "DELETE", path: &path, token, body: "" }).await?;
+    Ok(())
 }
 
 impl Effects {

@@ -199,10 +199,12 @@ impl Processes {
         }
     }
 
-    /// The last lines that `node` has written.
+    /// The last lines that `node` has written, and its exit status if it has ended.
     pub(crate) fn last_output(&mut self, node: u64) -> String {
         let log = std::fs::read(&self.process(node).log).unwrap_or_default();
-        String::from_utf8_lossy(&log[log.len().saturating_sub(OUTPUT_BYTES)..]).trim().to_owned()
+        let tail = String::from_utf8_lossy(&log[log.len().saturating_sub(OUTPUT_BYTES)..]);
+        let status = self.process(node).exited().ok().flatten();
+        format!("{tail}{}", status.map_or(String::new(), |it| format!("({it})"))).trim().to_owned()
     }
 
     fn process(&mut self, node: u64) -> &mut Daemon {

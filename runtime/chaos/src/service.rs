@@ -150,7 +150,7 @@ impl ServicePlan {
 /// The cluster cannot be had or is not ready, or the workload writes nothing before the first fault.
 ///
 /// # Cancellation
-/// Dropping the future ends every process that it has started. Faults in an attached cluster may stay.
+/// Dropping the future ends every process that it has started. Faults in an attached cluster stay: see [`crate::injection::EarlierFaults`].
 pub async fn run_service(
     ServicePlan { plan, binary }: ServicePlan,
     workload: impl Workload,

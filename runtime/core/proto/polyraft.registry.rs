@@ -807,6 +807,12 @@ pub struct Layout {
     /// of its state machines; likewise
     #[prost(uint32, tag = "12")]
     pub required_version: u32,
+    /// only of the registry's own group; likewise
+    #[prost(string, repeated, tag = "13")]
+    pub kinds: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// for each of the kinds, the highest that any group has required
+    #[prost(uint32, repeated, tag = "14")]
+    pub kind_versions: ::prost::alloc::vec::Vec<u32>,
 }
 /// A restore whose caller has not reported its end.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

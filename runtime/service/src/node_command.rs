@@ -25,7 +25,7 @@ pub use self::chaos_args::ChaosArgs;
 use self::review::{Finding, Severity};
 use self::signals::ReloadSignals;
 pub use self::signals::StopSignals;
-pub(crate) use self::signals::force_at_second_signal;
+pub(crate) use self::signals::force_if_blocked;
 use crate::access::{Access, AdminAccessConfig};
 use crate::otlp::{Otlp, OtlpError};
 use crate::process::output::{complain, say};

@@ -30,7 +30,7 @@ use crate::host::{Host, Machines, Service};
 use crate::listener::client_tls::ClientTls;
 use crate::node_command::review::{self, Finding, Severity};
 use crate::node_command::{
-    self, Application, BoxError, LOG_TARGET, NodeArgs, NodeError, force_at_second_signal,
+    self, Application, BoxError, LOG_TARGET, NodeArgs, NodeError, force_if_blocked,
 };
 use crate::otlp::Otlp;
 use crate::process::entry::{self, LogFormat};
@@ -186,7 +186,7 @@ impl<S: Settings> Program<S> {
     /// Runs a node until SIGTERM or SIGINT, for a program with its own command line, log and runtime. Once per process.
     ///
     /// `service` is called once the node runs. It must not block. After `Ok` the node goes on; an error or a panic stops it. At a stop, the
-    /// future is dropped once the node has transferred its leaderships.
+    /// future is dropped once the node has transferred its leaderships. If a stop by a signal takes 30 s, the process exits with code 1.
     ///
     /// # Errors
     /// The file is wrong, a port is taken, the node does not start or needs a restart, or `service` fails.
@@ -198,7 +198,7 @@ impl<S: Settings> Program<S> {
         args: NodeArgs,
         service: impl AsyncFnOnce(Context<S>) -> Result<(), BoxError>,
     ) -> Result<(), ProgramError> {
-        force_at_second_signal().map_err(|error| ProgramError(error.into()))?;
+        let _running = force_if_blocked().map_err(|error| ProgramError(error.into()))?;
         let failure = Failure::default();
         let application = WithService { program: self, service, failure: failure.clone() };
         match node_command::run(application, args).await {

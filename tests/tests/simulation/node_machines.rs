@@ -16,7 +16,7 @@ use polyraft::{
     NodeId, OwnStorage, RegistryRefusal, Response, State, StateMachine, TopicSpec,
 };
 use polyraft_actors::control::registry_client;
-use polyraft_core::cluster::registry::LayoutCommand;
+use polyraft_core::cluster::registry::{Command, LayoutCommand, Placement};
 use polyraft_service::cluster::cluster_view::ClusterView;
 use polyraft_tests::harness::memory_node::{
     MemoryCluster, MemoryOptions, NodeRemains, Threads, settings, simulate, wait_until,
@@ -222,12 +222,15 @@ fn groups_without_a_topic_stay_off_nodes_that_join_without_their_machine() {
         let node = cluster.node(1).api.clone();
         let group = node.add_group("everywhere", []).await.unwrap();
         let on_three = node.add_group("on-three", [1, 2, 3].map(NodeId::new)).await.unwrap();
-        let moving = [on_three, node.add_group("on-all", []).await.unwrap()];
+        let on_all = node.add_group("on-all", []).await.unwrap();
+        let moving = [(on_three, &[1, 2, 4][..]), (on_all, &[4])];
         for id in [4, 5] {
             node.add_node(NodeId::new(id), format!("node-{id}:1")).await.unwrap();
         }
-        for group in moving {
-            node.move_group(group, [1, 2, 4].map(NodeId::new)).await.unwrap();
+        for (group, to) in moving {
+            let to = to.iter().copied().map(NodeId::new).collect();
+            let command = Command::MoveGroup { group, placement: Placement::Nodes(to) };
+            registry_client::insist(&cluster.node(1).parts, command).await.unwrap();
         }
         cluster.options.settings.profile.machines = [("bank".to_owned(), 1)].into();
         cluster.options.service = Arc::new(|_| Some(Box::new(NoMachine::new("only a bank"))));
@@ -252,7 +255,7 @@ fn groups_without_a_topic_stay_off_nodes_that_join_without_their_machine() {
                 && record.replicas.len() == 3
         })
         .await;
-        for group in moving.into_iter().chain([group]) {
+        for group in [group, on_three, on_all] {
             assert_eq!(hosts(&node, &[group]), [1, 2, 3].into(), "{group}");
         }
         drop(node);
@@ -396,6 +399,50 @@ fn a_restore_leaves_out_whichever_node_has_gone_back_and_names_a_newer_one_that_
 }
 
 #[test]
+fn a_topic_that_is_deleted_and_restored_keeps_the_version() {
+    simulate(async {
+        backup::transfer::block_in_place();
+        let (mut cluster, dir) = (start(&[("bank", 2); 3]).await, tempfile::tempdir().unwrap());
+        let node = cluster.node(1).api.clone();
+        let deleted = create(&node, 1).await[0];
+        node.backup(dir.path(), BackupOptions::default()).await.unwrap();
+        assert_eq!(node.machine_version(deleted).await, Ok(2));
+        let topic = node.metadata().topic("accounts").unwrap().clone();
+        node.delete_topic(topic.id(), topic.epoch()).await.unwrap();
+        sleep(DEADLINE).await;
+        node.restore(dir.path(), replacing()).await.unwrap();
+        let restored = create(&node, 1).await[0];
+        run(&mut cluster, 3, ("bank", 1), 0).await;
+        write(&cluster, 1, "new").await;
+        is_too_old(&cluster, 3, restored).await;
+        assert!(!MISREAD.get());
+        drop(node);
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_group_on_every_node_is_restored_without_a_node_that_has_gone_back() {
+    simulate(async {
+        backup::transfer::block_in_place();
+        let (mut cluster, dir) = (start(&[("", 2); 3]).await, tempfile::tempdir().unwrap());
+        let node = cluster.node(1).api.clone();
+        let group = node.ensure_group("everywhere").await.unwrap().id();
+        node.backup(dir.path(), BackupOptions::default()).await.unwrap();
+        assert_eq!(node.machine_version(group).await, Ok(2));
+        run(&mut cluster, 3, ("", 1), 0).await;
+        let restored = node.restore(dir.path(), replacing()).await.unwrap();
+        assert!(restored.warnings.concat().contains("nodes 3 get no replica"), "{restored:?}");
+        assert_eq!((hosts(&node, &[group]), restored.copying.len()), ([1, 2].into(), 0));
+        run(&mut cluster, 3, ("", 2), 0).await;
+        wait_until("its third replica", 10 * DEADLINE, || hosts(&node, &[group]).contains(&3))
+            .await;
+        drop(node);
+        cluster.stop().await;
+    });
+}
+
+#[test]
 fn a_recovery_from_a_replica_that_has_missed_the_version_keeps_it() {
     simulate(async {
         let mut cluster = start(&[("bank", 2); 3]).await;
@@ -459,7 +506,7 @@ fn no_order_of_rollbacks_moves_and_restores_lets_an_older_machine_apply_a_new_co
 }
 
 #[test]
-fn a_backup_keeps_the_version_and_is_refused_where_its_kind_is_unknown() {
+fn a_backup_is_refused_where_its_kind_or_its_version_is_unknown() {
     simulate(async {
         backup::transfer::block_in_place();
         let (cluster, dir) = (start(&[("bank", 2); 3]).await, tempfile::tempdir().unwrap());
@@ -477,14 +524,10 @@ fn a_backup_keeps_the_version_and_is_refused_where_its_kind_is_unknown() {
         other.stop().await;
 
         let older = start(&[("bank", 1); 3]).await;
-        older
-            .node(1)
-            .api
-            .restore(dir.path(), options)
-            .await
-            .expect_err("its first replica is faulted");
-        let mut reasons = older.nodes.iter().flat_map(|node| node.api.unready());
-        assert!(reasons.any(|why| why.contains("the group needs 2")));
+        let refused = older.node(1).api.restore(dir.path(), options).await.unwrap_err();
+        let refused = polyraft::with_causes(&refused);
+        assert!(refused.contains("in version 2 or later, which this backup needs"), "{refused}");
+        assert!(older.node(1).api.metadata().topic("accounts").is_none());
         older.stop().await;
     });
 }

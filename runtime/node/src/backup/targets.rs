@@ -23,6 +23,8 @@ use polyraft_core::maintenance::survivors::Survivors;
 use super::transfer::{Holds, Seed, Target};
 
 const ADVICE: &str = "Start that node, or remove it as dead";
+const FAULTED: &str = "groups that were restored from this backup before have faulted replicas. If they are left as they are, see their \
+     status, or restore them anew";
 
 /// The target, and the restoration as the registry would get it now.
 pub(super) async fn look(
@@ -60,7 +62,7 @@ pub(super) async fn look(
         .or(missing_machine(&registry, &restoration, &running))
         .or(down.map(|node| format!("node {node} does not run. {ADVICE}")))
         .or(restoration.is_nowhere().then(nowhere));
-    target.warning = warning(&registry, &restoration, &running);
+    target.warning = target.warning.or_else(|| warning(&registry, &restoration, &running));
     Ok((target, restoration.noting(open)))
 }
 
@@ -87,15 +89,17 @@ fn missing_machine(
     running: &BTreeSet<NodeId>,
 ) -> Option<String> {
     let kind = restoration.kind();
-    let unfit = registry.nodes_unfit_to_restore(restoration.name());
+    let unfit = registry.nodes_unfit_to_restore(restoration);
     let what =
         if kind.is_empty() { "groups without a topic".into() } else { format!("kind {kind:?}") };
+    let what = match registry.version_after(restoration) {
+        0 => format!("state machine for {what}"),
+        version => format!("state machine for {what} in version {version} or later"),
+    };
     let lacks_all = !unfit.is_empty() && running.is_subset(&unfit);
     lacks_all.then(|| match registry.joined_members().find(|node| !unfit.contains(node)) {
-        None => format!("no node's program has a state machine for {what}"),
-        Some(node) => format!(
-            "the nodes that run lack the state machine for {what}, or the version that node {node} has: start that node, or remove it"
-        ),
+        None => format!("no node's program has a {what}, which this backup needs"),
+        Some(node) => format!("node {node} does not run, and no other has a {what}. {ADVICE}"),
     })
 }
 
@@ -108,7 +112,7 @@ fn fitted(
     let mut usages = metadata_calls::usages(parts);
     usages.retain(|node, _| is_connected(parts, *node));
     let full = usages.iter().filter(|(_, it)| it.disk.is_some_and(planner::is_too_full));
-    let unfit = registry.nodes_unfit_to_restore(restoration.name());
+    let unfit = registry.nodes_unfit_to_restore(&restoration);
     let nodes = RestoreNodes {
         running: registry.joined_members().filter(|node| is_connected(parts, *node)).collect(),
         full: full.map(|(node, _)| *node).collect(),
@@ -124,6 +128,18 @@ fn warning(
     restoration: &Restoration,
     running: &BTreeSet<NodeId>,
 ) -> Option<String> {
+    let too_old =
+        &registry.nodes_unfit_to_restore(restoration) - &registry.nodes_without(restoration.kind());
+    if !too_old.is_empty() {
+        let (nodes, version) = (
+            Vec::from_iter(too_old.iter().map(NodeId::to_string)),
+            registry.version_after(restoration),
+        );
+        return Some(format!(
+            "nodes {} get no replica until their machine has version {version}, so groups may lack replicas or refuse writes",
+            nodes.join(",")
+        ));
+    }
     if let Some(topic) = restoration.oversized_topic(registry) {
         let (name, voters) = (topic.name(), topic.config().spread.voters);
         let refuses = usize::from(topic.min_in_sync()) > running.len();
@@ -189,8 +205,10 @@ async fn of_group(
     let awaited =
         if registry.version() >= WITH_MOMENTS { open.awaited(&down) } else { down.pop_first() };
     let undeletable = awaited.map(|node| format!("node {node} does not run"));
+    let is_faulted = holds == Holds::Restored && replicas.0.values().any(|it| it.fault.is_some());
     let target = Target {
         holds,
+        warning: is_faulted.then(|| FAULTED.to_owned()),
         obstacle: unknown.or(undeletable).map(|why| format!("{why}. {ADVICE}")),
         undeleted: undeleted(parts, registry, group).map(NodeId::get),
         group: (registry.version() >= WITH_MOMENTS).then_some(group.get()),

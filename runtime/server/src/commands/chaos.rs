@@ -16,15 +16,18 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use polyraft::config_text::read_text_file;
+use polyraft::with_causes;
 use polyraft_service::node_command::StopSignals;
 use polyraft_service::process::output::{complain, say};
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::JoinSet;
 
 use super::client::admin_args::{NoCredentials, without_scheme};
 use super::error::CommandError;
 use super::error::chaos::ChaosCommandError;
 use crate::access_token::{printable, read_word};
 use crate::chaos::chaos_report::ChaosReport;
+use crate::chaos::injection::EarlierFaults;
 use crate::chaos::page::page;
 use crate::chaos::run::{Attachment, ChaosPlan, run as run_plan};
 use crate::chaos::scenario::Scenario;
@@ -87,23 +90,40 @@ pub(super) async fn run(args: ChaosArgs) -> Result<ExitCode, CommandError> {
     let mut hangups = signal(SignalKind::hangup()).map_err(CommandError::Signals)?;
     let ChaosAction::Run(args) = args.action;
     // Dropping the run ends every process that it started.
+    let mut attached = Vec::new();
     let report = tokio::select! {
-        report = run_scenario(args) => report?,
-        () = signals.next() => return Err(ChaosCommandError::Stopped.into()),
-        _ = hangups.recv() => return Err(ChaosCommandError::Stopped.into()),
+        report = run_scenario(args, &mut attached) => report,
+        () = signals.next() => Err(ChaosCommandError::Stopped),
+        _ = hangups.recv() => Err(ChaosCommandError::Stopped),
     };
     signals.force_from_now_on();
+    let endings = JoinSet::from_iter(attached.into_iter().map(EarlierFaults::end_later_ones));
+    for error in endings.join_all().await.into_iter().filter_map(Result::err) {
+        let error = with_causes(&error);
+        complain(&format!("warning: faults may stay in force until DELETE /chaos/faults: {error}"));
+    }
+    let report = report?;
     say(report.table().trim_end());
     Ok(ExitCode::from(report.verdict.exit_code()))
 }
 
-async fn run_scenario(args: RunArgs) -> Result<ChaosReport, ChaosCommandError> {
+/// `earlier` gets each attached node that may be given faults.
+async fn run_scenario(
+    args: RunArgs,
+    earlier: &mut Vec<EarlierFaults>,
+) -> Result<ChaosReport, ChaosCommandError> {
     let scenario = Scenario::load(&args.scenario)?;
     if let Some(dir) = &args.out {
         usable(dir, fs::create_dir_all(dir))?;
     }
     let token = args.token_file.as_deref().map(read_token).transpose()?;
     let addresses = args.attach.clone();
+    if let Some(token) = token.as_ref().filter(|_| scenario.needs_injection()) {
+        for (admin, _) in &addresses {
+            // The run refuses a node that does not answer this, and says why.
+            earlier.extend(EarlierFaults::of(*admin, token).await.ok());
+        }
+    }
     let attached = (!addresses.is_empty()).then_some(Attachment { addresses, token });
     let plan = ChaosPlan { scenario, seed: args.seed, logs: args.out.clone(), attached };
     let report = match args.workload.split_first() {

@@ -1,5 +1,6 @@
 //! The binary as people, service managers and shells run it: one module per thing that only a process can show.
 
+mod attached_chaos;
 mod cluster;
 mod command_line;
 mod comparison;

@@ -1,8 +1,10 @@
 //! Ctrl-C and SIGTERM: the first asks to stop, the second forces it. SIGHUP: read certificates and tokens again.
 
 use std::io;
+use std::time::Duration;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::oneshot;
 
 use crate::access::Access;
 use crate::process::output;
@@ -13,6 +15,8 @@ const LOG_TARGET: &str = "polyraft_server::commands::signals";
 
 /// Exit code of a forced stop: 128 and SIGINT's number, as shells count.
 const FORCED: i32 = 130;
+/// The steps of a stop take 20 s at most, as long as their timers run.
+const STOP_MAX: Duration = Duration::from_secs(30);
 
 /// Signals that ask the process to stop.
 pub struct StopSignals {
@@ -54,24 +58,40 @@ impl StopSignals {
     }
 }
 
-/// The second signal from now on ends the process, even if a service's code blocks all other threads that listen.
-pub(crate) fn force_at_second_signal() -> io::Result<()> {
-    let (listens, has_listened) = std::sync::mpsc::channel();
+/// The second signal from now on ends the process, even if a service's code blocks all other threads that listen. So does a stop that
+/// is overdue, unless the result was dropped.
+pub(crate) fn force_if_blocked() -> io::Result<oneshot::Sender<()>> {
+    let ((listens, has_listened), (running, ended)) =
+        (std::sync::mpsc::channel(), oneshot::channel());
+    let limit = super::stop_delay().unwrap_or_default().saturating_add(STOP_MAX);
     let listen = move || {
-        tokio::runtime::Builder::new_current_thread().enable_io().build()?.block_on(async {
+        tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
             let mut signals = StopSignals::new()?;
             let _ = listens.send(());
             signals.next().await;
-            signals.next().await;
-            force()
+            tokio::select! {
+                () = signals.next() => force(),
+                () = overdue(limit, ended) => {
+                    output::complain(&format!("the stop has not ended within {limit:?}: a task of the service may block its thread"));
+                    output::finish();
+                    std::process::exit(1)
+                }
+            }
         })
     };
     let thread = std::thread::Builder::new().name("signals".into()).spawn(listen)?;
     match has_listened.recv() {
-        Ok(()) => Ok(()),
+        Ok(()) => Ok(running),
         Err(_) => thread
             .join()
             .unwrap_or_else(|_| Err(io::Error::other("the thread for signals has panicked"))),
+    }
+}
+
+/// Resolves after `limit`, or never if the run has `ended` by then.
+async fn overdue(limit: Duration, ended: oneshot::Receiver<()>) {
+    if tokio::time::timeout(limit, ended).await.is_ok() {
+        std::future::pending().await
     }
 }
 
@@ -114,6 +134,21 @@ fn reload_tokens(access: &Access) {
         Err(error) => {
             let error = &error as &dyn std::error::Error;
             tracing::error!(target: LOG_TARGET, error = error, "tokens refused; the old ones stay in force");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stop_is_overdue_only_while_the_program_runs() {
+        for is_running in [true, false] {
+            let (running, ended) = oneshot::channel();
+            let _running = is_running.then_some(running);
+            let outcome = tokio::time::timeout(2 * STOP_MAX, overdue(STOP_MAX, ended)).await;
+            assert_eq!(outcome.is_ok(), is_running);
         }
     }
 }

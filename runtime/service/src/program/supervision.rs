@@ -1,7 +1,7 @@
 //! Supervision: what becomes of a service that fails, panics or blocks.
 //!
-//! Promise: an error or a panic stops the node gracefully. A service that blocks its thread fails the probes, and a second signal still
-//! ends the process.
+//! Promise: an error or a panic stops the node gracefully. A service that blocks its thread fails the probes, and a signal still ends
+//! the process.
 
 use std::future::{pending, poll_fn};
 use std::panic::{AssertUnwindSafe, catch_unwind};

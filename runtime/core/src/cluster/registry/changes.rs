@@ -82,6 +82,7 @@ impl Registry {
         self.find(group)?;
         let is_move = self.changes.get(&group).is_some_and(|open| open.removal.is_none());
         is_move.then(|| self.undo(group)).flatten().ok_or(Refusal::NothingToCancel)?;
+        self.keep_off_newcomers(group);
         self.plan(group);
         Ok(())
     }

@@ -80,9 +80,11 @@ impl Registry {
     pub(super) fn restore(&mut self, restoration: Restoration) -> Result<GroupId, Refusal> {
         self.check_restoration(&restoration)?;
         let replaced = restoration.other_topic(self).map(|other| (other.id, other.epoch));
+        let (unfit, required_version) =
+            (self.nodes_unfit_to_restore(&restoration), self.version_after(&restoration));
         let Restoration { group, name, placement, layout, topic, generation, running, .. } =
             restoration;
-        let (existing, unfit) = (self.group_named(&name), self.nodes_unfit_to_restore(&name));
+        let existing = self.group_named(&name);
         if existing.map_or(0, |it| self.groups[&it].generation) != generation {
             return Err(Refusal::Outdated);
         }
@@ -112,6 +114,7 @@ impl Registry {
         let node = layout.leader.filter(|leader| nodes.contains(leader)).unwrap_or(*any);
 
         replaced.map_or(Ok(()), |(id, epoch)| self.delete_topic(id, epoch))?;
+        self.lower_kind_version(&record.name);
         let placement = record.placement.clone();
         if existing.is_none() {
             self.next_group = if is_free { self.next_group } else { group.next() };
@@ -126,7 +129,7 @@ impl Registry {
             record.placement = placement;
             (record.first, record.is_settled) = (Vec::new(), false);
         });
-        let (first_new_learner, required_version) = (seed, self.version_after_restore(group));
+        let first_new_learner = seed;
         let layout = Layout { source, seed, first_new_learner, required_version, ..layout };
         self.change_layout(group, |it| *it = layout);
         self.plan(group);

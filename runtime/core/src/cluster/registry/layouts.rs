@@ -47,6 +47,8 @@ pub(crate) struct Layout {
     pub(crate) is_disputed: bool,
     /// The highest version of its machines that a caller was told of.
     pub(crate) required_version: u32,
+    /// Only of the registry's own group: the same for each announced kind. It outlasts the groups.
+    pub(crate) kind_versions: BTreeMap<String, u32>,
 }
 
 /// What a node's configuration says about its share of the replicas.

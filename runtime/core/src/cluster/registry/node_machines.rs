@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Placement, REGISTRY_GROUP, Refusal, Registry};
+use super::{Placement, REGISTRY_GROUP, Refusal, Registry, Restoration};
 use crate::cluster::topic::PartitionName;
 use crate::ids::{GroupId, NodeId};
 
@@ -27,27 +27,54 @@ impl Registry {
     pub(super) fn require_version(&mut self, group: GroupId, version: u32) -> Result<(), Refusal> {
         self.find(group)?;
         self.change_layout(group, |it| it.required_version = it.required_version.max(version));
+        let kind = PartitionName::kind_of(&self.groups[&group].name).to_owned();
+        if self.announced().any(|(_, machines)| machines.contains_key(&kind)) {
+            self.change_layout(REGISTRY_GROUP, |it| {
+                let highest = it.kind_versions.entry(kind).or_default();
+                *highest = version.max(*highest);
+            });
+        }
         Ok(())
     }
 
-    /// The required version, or less if every member has gone back to an older program. Then no caller has kept the higher one.
-    pub(super) fn version_after_restore(&self, group: GroupId) -> u32 {
-        let kind = PartitionName::kind_of(&self.groups[&group].name);
-        let version = |node: &NodeId| match self.profiles.get(node).map(|it| &it.machines) {
-            Some(machines) if !machines.is_empty() => machines.get(kind).copied().unwrap_or(0),
-            _ => u32::MAX,
-        };
-        let members =
-            self.nodes.iter().filter(|(_, record)| record.is_member() && record.data != 0);
-        let highest = members.map(|(node, _)| version(node)).max();
-        self.required_version(group).min(highest.unwrap_or(0))
+    /// The highest version of a kind that a member runs. `None` if one has not said, and so may run any.
+    fn highest_announced(&self, kind: &str) -> Option<u32> {
+        let mut members = self.nodes.iter().filter(|(_, it)| it.is_member() && it.data != 0);
+        members.try_fold(0, |highest, (node, _)| {
+            let machines = Some(&self.profiles.get(node)?.machines).filter(|it| !it.is_empty())?;
+            Some(machines.get(kind).map_or(highest, |own| highest.max(*own)))
+        })
     }
 
-    /// The members that cannot run the group with this name once it is restored.
+    /// The version that a group requires once it is restored: that of its backup, or a higher one that a caller may have kept. A deleted
+    /// group has only its kind's. No caller has kept a version that no member runs any more.
     #[doc(hidden)]
-    pub fn nodes_unfit_to_restore(&self, name: &str) -> BTreeSet<NodeId> {
-        let version = self.group_named(name).map_or(0, |group| self.version_after_restore(group));
-        self.nodes_below(PartitionName::kind_of(name), version)
+    pub fn version_after(&self, restoration: &Restoration) -> u32 {
+        let kind = PartitionName::kind_of(&restoration.name);
+        let own = self.group_named(&restoration.name).map_or(0, |it| self.required_version(it));
+        let of_kind = self.layouts.get(&REGISTRY_GROUP).and_then(|it| it.kind_versions.get(kind));
+        let kept = match self.highest_announced(kind) {
+            Some(highest) => own.max(of_kind.copied().unwrap_or(0)).min(highest),
+            None => own,
+        };
+        kept.max(restoration.layout.required_version)
+    }
+
+    /// Forgets a version of the kind of the group with this name, if all members have gone back from it.
+    pub(super) fn lower_kind_version(&mut self, name: &str) {
+        let kind = PartitionName::kind_of(name);
+        let Some(highest) = self.highest_announced(kind) else { return };
+        self.change_layout(REGISTRY_GROUP, |it| {
+            if let Some(version) = it.kind_versions.get_mut(kind) {
+                *version = highest.min(*version);
+            }
+        });
+    }
+
+    /// The members that cannot run a group once it is restored.
+    #[doc(hidden)]
+    pub fn nodes_unfit_to_restore(&self, restoration: &Restoration) -> BTreeSet<NodeId> {
+        self.nodes_below(PartitionName::kind_of(&restoration.name), self.version_after(restoration))
     }
 
     /// The members that cannot run a new group of this kind.
@@ -94,8 +121,7 @@ impl Registry {
     /// If `node` has just joined and cannot run groups without a topic, it would block their changes. So a move to it is taken back,
     /// and any other such group is pinned to its other nodes.
     pub(super) fn keep_plain_groups_off(&mut self, node: NodeId) {
-        let unfit = self.nodes_without("");
-        if !unfit.contains(&node) {
+        if !self.nodes_without("").contains(&node) {
             return;
         }
         let blocked = self.groups.iter().filter_map(|(group, record)| {
@@ -104,23 +130,35 @@ impl Registry {
             // A member that describes itself for the first time after an upgrade keeps what it has.
             let is_new = !(has_replica && record.is_settled)
                 && record.first.iter().all(|it| it.node != node);
-            let nodes = self.nodes_of(record);
-            let is_in_way = is_plain && is_new && !record.is_removed && nodes.contains(&node);
-            (is_in_way && !nodes.is_subset(&unfit)).then_some(*group)
+            let is_there = !record.is_removed && self.nodes_of(record).contains(&node);
+            (is_plain && is_new && is_there).then_some(*group)
         });
         for group in Vec::from_iter(blocked) {
-            let replicas = self.groups[&group].replicas.values();
-            let others = BTreeSet::from_iter(replicas.map(|it| it.node).filter(|it| *it != node));
             if self.groups[&group].placement != Placement::Everywhere {
                 // It may have no move, or have had that node before it.
                 let _ = self.cancel_move(group);
             }
-            let wished = self.nodes_of(&self.groups[&group]);
-            let nodes = &wished - &(&unfit - &others);
-            if nodes != wished && !nodes.is_empty() {
-                self.change_group(group, |record| record.placement = Placement::Nodes(nodes));
-                self.plan(group);
-            }
+            self.pin_without(group, &[node].into());
+        }
+    }
+
+    /// After its move was taken back, a group on every node must not spread to a member without its machine that has joined meanwhile.
+    pub(super) fn keep_off_newcomers(&mut self, group: GroupId) {
+        let record = &self.groups[&group];
+        if group != REGISTRY_GROUP && record.placement == Placement::Everywhere {
+            let mut unfit = self.nodes_without("");
+            unfit.retain(|node| record.replicas.values().all(|it| it.node != *node));
+            self.pin_without(group, &unfit);
+        }
+    }
+
+    /// Does nothing if the group has none of the nodes `left_out`, or no others.
+    fn pin_without(&mut self, group: GroupId, left_out: &BTreeSet<NodeId>) {
+        let wished = self.nodes_of(&self.groups[&group]);
+        let nodes = &wished - left_out;
+        if nodes != wished && !nodes.is_empty() {
+            self.change_group(group, |record| record.placement = Placement::Nodes(nodes));
+            self.plan(group);
         }
     }
 

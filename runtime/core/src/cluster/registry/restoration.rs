@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::layouts::{Layout, Rule};
 use super::{OpenRestore, Placement, Registry};
-use crate::cluster::cluster_version::WITH_MOMENTS;
+use crate::cluster::cluster_version::{WITH_MACHINES, WITH_MOMENTS};
 use crate::cluster::placement::{Assignment, Spread};
 use crate::cluster::topic::{PartitionName, Topic, TopicId};
 use crate::ids::{GroupId, NodeId, ReplicaId};
@@ -69,9 +69,10 @@ impl Restoration {
         }
     }
 
-    /// With the placement and the topic that the group had in `registry`.
+    /// With the placement, the topic and the required version that the group had in `registry`.
     #[must_use]
-    pub fn as_in(self, registry: &Registry) -> Self {
+    pub fn as_in(mut self, registry: &Registry) -> Self {
+        self.layout.required_version = registry.required_version(self.group);
         let topic = registry.partition_of(self.group).map(|(topic, _)| topic.clone());
         let group = self.group;
         Self { topic, ..self.placed_as(registry, group) }
@@ -86,7 +87,7 @@ impl Restoration {
             first_new_learner: none,
             open_restore: None,
             is_disputed: false,
-            required_version: 0,
+            required_version: self.layout.required_version,
             ..registry.layout(group)
         };
         Self { placement: record.placement.clone(), layout, ..self }
@@ -216,6 +217,9 @@ impl Restoration {
         if !is_newest {
             self.settings.clear();
         }
+        if registry.version() < WITH_MACHINES {
+            self.layout.required_version = 0;
+        }
         self.fit_topic(registry);
         match existing {
             Some(group) => self = self.placed_as(registry, group),
@@ -230,7 +234,11 @@ impl Restoration {
                         && (existing.is_some() || !nodes.full.contains(node))
                 }
             };
-            let unfit = registry.nodes_unfit_to_restore(&self.name);
+            let unfit = registry.nodes_unfit_to_restore(&self);
+            if self.placement == Placement::Everywhere && !unfit.is_empty() {
+                let members = BTreeSet::from_iter(registry.joined_members());
+                self.placement = Placement::Nodes(&members - &registry.nodes_without(""));
+            }
             self.replace_nodes(
                 |node, is_named| stays(node, is_named) && !unfit.contains(node),
                 refill,

@@ -88,6 +88,8 @@ pub(super) fn layout_to_proto(layout: &Layout) -> Option<proto::Layout> {
         voters_asked: layout.voters_asked.into(),
         is_disputed: layout.is_disputed,
         required_version: layout.required_version,
+        kinds: layout.kind_versions.keys().cloned().collect(),
+        kind_versions: layout.kind_versions.values().copied().collect(),
         open_restore: layout.open_restore.as_ref().map(|it| proto::OpenRestore {
             earlier_voters: raw_nodes(&it.earlier_voters),
             earlier_quorum: it.earlier_quorum.into(),
@@ -111,6 +113,7 @@ pub(super) fn layout_from_proto(raw: proto::Layout) -> Result<Layout, CodecError
         voters_asked: count(raw.voters_asked)?,
         is_disputed: raw.is_disputed,
         required_version: raw.required_version,
+        kind_versions: raw.kinds.into_iter().zip(raw.kind_versions).collect(),
         open_restore: raw.open_restore.map(open_restore_from_proto).transpose()?.map(Box::new),
     })
 }
