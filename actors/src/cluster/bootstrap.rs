@@ -76,6 +76,8 @@ struct State {
     pending: BTreeMap<GroupId, Pending>,
     /// Created at the next step.
     ready: Vec<CreateAndStart>,
+    /// Of the groups that were bootstrapped, until they are on the disk.
+    unstored: Vec<Arc<GroupCell>>,
     /// The last status sent to each peer on its connection.
     told: BTreeMap<NodeId, BootstrapStatus>,
     /// Peers without groups that wait for an answer, each with its data.
@@ -122,6 +124,7 @@ impl Bootstrapper {
             is_saving: false,
             pending: BTreeMap::new(),
             ready: Vec::new(),
+            unstored: Vec::new(),
             told: BTreeMap::new(),
             asked_by: BTreeMap::new(),
             members: BTreeMap::new(),
@@ -308,6 +311,13 @@ impl Bootstrapper {
         self.lock().has_bootstrapped
     }
 
+    /// Whether a group that this node has bootstrapped is not on its disk yet.
+    pub(crate) fn is_creating(&self) -> bool {
+        let mut state = self.lock();
+        state.unstored.retain(|cell| !cell.is_stored() && !cell.is_out());
+        !state.unstored.is_empty()
+    }
+
     /// Takes the next step; returns groups that are to be created now. `is_due`: an interval has passed,
     /// and what may have been lost is said again.
     pub(crate) fn step(
@@ -396,6 +406,7 @@ impl Bootstrapper {
                 state.told.clear();
                 let pending = std::mem::take(&mut state.pending).into_iter();
                 state.ready = pending.map(|(group, p)| create(p, groups.get(&group))).collect();
+                state.unstored = state.ready.iter().map(|it| it.cell.clone()).collect();
             }
         }
         drop(state);

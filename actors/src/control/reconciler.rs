@@ -301,6 +301,8 @@ async fn reconcile(
         steps.extend(profile_of_file(&parts, &registry));
         forget_undesired(&parts, &registry);
     }
+    // The registry takes a replica for lost if its node's first report lacks it.
+    let is_creating = parts.founder.as_ref().is_some_and(|bootstrapper| bootstrapper.is_creating());
     let local = local_node(&parts, &registry).await;
     parts.note_apart(reconciler::bootstrapped_apart(&registry, &local));
     // The registry has refused these groups already: it has others of the same ids or names.
@@ -308,13 +310,17 @@ async fn reconcile(
     let is_told =
         |groups: &[GroupId]| !groups.is_empty() && groups.iter().all(|g| apart.contains(g));
     let next = reconciler::next(&registry, &local).into_iter();
-    steps.extend(next.filter(|step| !matches!(step, Step::Register(groups) if is_told(groups))));
+    steps.extend(
+        next.filter(
+            |step| !matches!(step, Step::Register(groups) if is_creating || is_told(groups)),
+        ),
+    );
     last_copy::hold_back(&parts, &registry, &local, &mut steps);
     // A leader may find no fit successor for a long time.
     let is_busy = steps.iter().any(|step| !matches!(step, Step::HandOver { .. }));
     steps.retain(|step| holds::allows(&parts, &registry, step));
     let hands_over = carry_out(&parts, steps).await;
-    Some((registry, is_busy || hands_over))
+    Some((registry, is_busy || is_creating || hands_over))
 }
 
 /// The registry as a quorum confirms it.

@@ -9,6 +9,7 @@ use polyraft_tests::harness::ledger::{command, counts};
 use polyraft_tests::harness::memory_node::{
     MemoryCluster, MemoryOptions, NodeRemains, Threads, address, settings, simulate, wait_until,
 };
+use polyraft_tests::harness::store_faults::{Step, StoreFault};
 use tokio::time::sleep;
 
 const DEADLINE: Duration = Duration::from_secs(90);
@@ -46,6 +47,32 @@ fn the_first_node_may_be_lost_as_soon_as_any_node_is_ready() {
         cluster.crash_node(1).await;
         sleep(Duration::from_secs(10)).await;
         cluster.node(2).api.ensure_group("later").await.expect("the registry has a quorum");
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_first_node_that_is_slow_to_store_its_group_keeps_its_replica() {
+    simulate(async {
+        let cluster = start(&[1, 2, 3]).await;
+        for node in &cluster.nodes {
+            actix::spawn(bootstrap_registry(node.api.clone()));
+        }
+        let slow = cluster.node(3);
+        for _ in 0..20_000 {
+            slow.remains.store_faults.arm(Step::Commit, StoreFault::Full);
+            sleep(Duration::from_millis(1)).await;
+        }
+        assert!(!slow.cell(GROUP).is_stored() && slow.api.metadata().groups().contains_key(&GROUP));
+        slow.remains.store_faults.disarm();
+        slow.api.ready(DEADLINE).await.expect("its disk has room");
+        slow.propose(GROUP, command(1), DEADLINE).await.unwrap();
+        sleep(DEADLINE).await;
+        let (metadata, own) = (slow.api.metadata(), slow.status(GROUP).unwrap().replica);
+        assert!(
+            slow.parts.apart().is_empty() && metadata.groups()[&GROUP].replicas.contains_key(&own)
+        );
+        assert_eq!(own.get(), 3, "it was replaced");
         cluster.stop().await;
     });
 }
