@@ -1,15 +1,18 @@
 //! Goal: a new cluster that is ready survives the loss of any disk, and a node that was left out stays out until it is added.
 //! Method: scripted runs in virtual time.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use polyraft::backup::{self, BackupOptions, RestoreOptions};
+use polyraft::test_hooks::{Step, StoreHooks};
 use polyraft::{Bytes, GroupId, Node, NodeId, REGISTRY_GROUP};
+use polyraft_core::ports::StorageError;
 use polyraft_tests::harness::ledger::{command, counts};
 use polyraft_tests::harness::memory_node::{
     MemoryCluster, MemoryOptions, NodeRemains, Threads, address, settings, simulate, wait_until,
 };
-use polyraft_tests::harness::store_faults::{Step, StoreFault};
 use tokio::time::sleep;
 
 const DEADLINE: Duration = Duration::from_secs(90);
@@ -51,20 +54,32 @@ fn the_first_node_may_be_lost_as_soon_as_any_node_is_ready() {
     });
 }
 
+/// A disk that takes no commit while this is set.
+struct IsFull(AtomicBool);
+
+impl StoreHooks for IsFull {
+    fn before(&self, step: Step, _: &dyn Fn() -> GroupId) -> Result<(), StorageError> {
+        let is_refused = step == Step::Commit && self.0.load(Relaxed);
+        if is_refused { Err(StorageError::Full { what: "the test's disk".into() }) } else { Ok(()) }
+    }
+}
+
 #[test]
 fn a_first_node_that_is_slow_to_store_its_group_keeps_its_replica() {
     simulate(async {
-        let cluster = start(&[1, 2, 3]).await;
+        let (mut cluster, is_full) = (start(&[1, 2]).await, Arc::new(IsFull(true.into())));
+        let hooks = is_full.clone();
+        cluster.options.stores = Arc::new(move |_| hooks.clone());
+        cluster.restart(3, NodeRemains::default());
+        let slow = cluster.node(3);
+        slow.create_group(GROUP, &[1, 2, 3].map(NodeId::new)).await.unwrap();
         for node in &cluster.nodes {
             actix::spawn(bootstrap_registry(node.api.clone()));
         }
-        let slow = cluster.node(3);
-        for _ in 0..20_000 {
-            slow.remains.store_faults.arm(Step::Commit, StoreFault::Full);
-            sleep(Duration::from_millis(1)).await;
-        }
-        assert!(!slow.cell(GROUP).is_stored() && slow.api.metadata().groups().contains_key(&GROUP));
-        slow.remains.store_faults.disarm();
+        sleep(Duration::from_secs(20)).await;
+        assert!(!slow.cell(GROUP).is_stored());
+        assert!(slow.api.metadata().groups().contains_key(&GROUP));
+        is_full.0.store(false, Relaxed);
         slow.api.ready(DEADLINE).await.expect("its disk has room");
         slow.propose(GROUP, command(1), DEADLINE).await.unwrap();
         sleep(DEADLINE).await;
@@ -72,7 +87,8 @@ fn a_first_node_that_is_slow_to_store_its_group_keeps_its_replica() {
         assert!(
             slow.parts.apart().is_empty() && metadata.groups()[&GROUP].replicas.contains_key(&own)
         );
-        assert_eq!(own.get(), 3, "it was replaced");
+        let changed_at = cluster.node(1).status(GROUP).unwrap().configuration.index;
+        assert_eq!(changed_at.get(), 0, "a member was replaced");
         cluster.stop().await;
     });
 }
