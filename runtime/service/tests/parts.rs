@@ -34,12 +34,13 @@ impl StateMachine for Echo {
 
 /// One node with the group `default`, and a recorder that has one counter.
 fn prepare(dir: &tempfile::TempDir) -> (Program, NodeArgs, Addresses) {
-    let layout = ClusterLayout::new(dir.path(), "parts", 1).unwrap();
-    let authority = CertificateAuthority::create("parts", Validity::default()).unwrap();
-    authority.save(&layout.certs).unwrap();
-    authority.issue(NodeId::new(1)).unwrap().save(&layout.certs).unwrap();
-    std::fs::write(layout.config_file(1), layout.configuration(1, &[1])).unwrap();
-    let recorder = metrics_builder().unwrap().build_recorder();
+    let layout = ClusterLayout::new(dir.path(), "parts", 1).expect("free ports");
+    let authority =
+        CertificateAuthority::create("parts", Validity::default()).expect("a good name");
+    authority.save(&layout.certs).expect("there is room");
+    authority.issue(NodeId::new(1)).expect("a good id").save(&layout.certs).expect("there is room");
+    std::fs::write(layout.config_file(1), layout.configuration(1, &[1])).expect("there is room");
+    let recorder = metrics_builder().expect("good buckets").build_recorder();
     metrics::with_local_recorder(&recorder, || metrics::counter!("stamps_total").increment(7));
     let program = Program::new("parts").named_groups(0, |_, _| Echo).metrics(recorder.handle());
     (program, NodeArgs::new(layout.config_file(1)), layout.nodes[0])
@@ -62,16 +63,19 @@ async fn shows(address: SocketAddr, path: &str, text: &str) {
 }
 
 async fn a_server_that_ends_fails_the_program() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().expect("a directory");
     let (program, args, _) = prepare(&dir);
     let service =
         async |mut context: Context| context.serve_with(|_| async { std::io::Result::Ok(()) });
-    let failure = timeout(DEADLINE, program.run(args, service)).await.unwrap().unwrap_err();
+    let failure = timeout(DEADLINE, program.run(args, service))
+        .await
+        .expect("it ends")
+        .expect_err("it fails");
     assert_eq!(failure.to_string(), "the service's server has ended before Context::stopped");
 }
 
 async fn the_parts_serve_and_a_panic_in_the_stop_fails_the_program() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().expect("a directory");
     let (program, args, Addresses { client, admin, .. }) = prepare(&dir);
     let service = async |mut context: Context| {
         shows(admin, "/readyz/keyspace", "has not begun to serve its port").await;
@@ -94,7 +98,10 @@ async fn the_parts_serve_and_a_panic_in_the_stop_fails_the_program() {
         });
         Ok(kill_process(getpid(), Signal::TERM)?)
     };
-    let failure = timeout(4 * DEADLINE, program.run(args, service)).await.unwrap().unwrap_err();
+    let failure = timeout(4 * DEADLINE, program.run(args, service))
+        .await
+        .expect("it ends")
+        .expect_err("it fails");
     assert_eq!(failure.to_string(), "a task of the service has panicked: out of paper");
 }
 
