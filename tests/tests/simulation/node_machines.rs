@@ -467,13 +467,14 @@ fn a_recovery_from_a_replica_that_has_missed_the_version_keeps_it() {
 /// Nodes 1 and 2 have version 2, and keep its answer for good. The others change their programs.
 async fn change_programs_at_random(seed: u64) -> usize {
     backup::transfer::block_in_place();
-    let (mut random, dir) = (StdRng::seed_from_u64(seed), tempfile::tempdir().unwrap());
+    let (mut random, dir) =
+        (StdRng::seed_from_u64(seed), tempfile::tempdir().expect("a directory"));
     let mut cluster =
         start_seed(&[("bank", 2), ("bank", 2), ("bank", 2), ("other", 1)], seed).await;
     let node = cluster.node(1).api.clone();
     let (group, mut is_told, mut new_writes) = (create(&node, 1).await[0], false, 0);
     write(&cluster, 1, "old").await;
-    node.backup(dir.path(), BackupOptions::default()).await.unwrap();
+    node.backup(dir.path(), BackupOptions::default()).await.expect("all nodes run");
     for _ in 0..16 {
         let (other, is_on_4) = (random.random_range(3..=4), hosts(&node, &[group]).contains(&4));
         // Any of the calls may fail while a replica is faulted.
