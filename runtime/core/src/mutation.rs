@@ -153,6 +153,8 @@ pub enum Mutation {
     HungActorsIgnored,
     /// A group shrinks onto any voters that answer heartbeats.
     NextVotersUntested,
+    /// A leader tells its successor only once to campaign.
+    TransferNotRepeated,
     /// A change of members counts on a replica that applies nothing, or is behind a faulty link.
     HalfWorkingMembersCounted,
     /// The verdict on every group is that it serves.

@@ -17,6 +17,7 @@ mod half_working_members;
 #[path = "../../../runtime/node/examples/job_queue.rs"]
 #[allow(dead_code, reason = "only its test runs here")]
 mod job_queue;
+mod moves;
 mod node_machines;
 mod node_seeds;
 mod placement;

@@ -647,6 +647,19 @@ fn a_caught_up_successor_is_told_to_campaign_at_once() {
 }
 
 #[test]
+fn only_a_caught_up_successor_is_told_again_with_each_heartbeat() {
+    for (successor, repetitions) in [(2, 2), (3, 0)] {
+        let mut leader = leader();
+        leader.transfer_leader(NodeId::new(successor));
+        take(&mut leader);
+        (0..5).for_each(|_| leader.on_tick());
+        let sent = take(&mut leader);
+        let told = sent.iter().filter(|it| it.contains("TimeoutNow")).count();
+        assert_eq!(told, repetitions, "{sent:?}");
+    }
+}
+
+#[test]
 fn unknown_peers_are_forgotten_oldest_first() {
     let mut replica = replica(3);
     for node in 10..10 + UNKNOWN_PEERS_MAX as u64 + 1 {

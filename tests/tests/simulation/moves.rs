@@ -1,0 +1,77 @@
+//! Goal: while a group moves, no call through any node fails, or waits for an election timeout.
+//!
+//! Method: five nodes in virtual time. Each seed makes the nodes' actors late by other amounts, as on a busy machine.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use polyraft::testing::harness::ledger::command;
+use polyraft::{GroupHandle, NodeId};
+use polyraft_actors::runtime::mailbox::ActorKind;
+use polyraft_core::mutation::Mutation;
+use polyraft_tests::harness::memory_node::{
+    MemoryOptions, Threads, settings, simulate, wait_until,
+};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use tokio::time::{Instant, sleep};
+
+use crate::half_working::{DEADLINE, NAME, handle, start_with_group};
+
+const SEEDS: u64 = 8;
+const TICK: Duration = Duration::from_millis(50);
+const ELECTION_TICKS: u32 = 60;
+
+/// Writes until `is_over`, and returns the longest call.
+async fn write(group: GroupHandle, node: u64, is_over: Arc<AtomicBool>) -> Duration {
+    let (mut longest, mut number) = (Duration::ZERO, node << 32);
+    while !is_over.load(Relaxed) {
+        let began = Instant::now();
+        let outcome = group.propose(command(number)).await;
+        assert!(outcome.is_ok(), "through node {node}: {outcome:?}");
+        (longest, number) = (longest.max(began.elapsed()), number + 1);
+        sleep(TICK).await;
+    }
+    longest
+}
+
+async fn longest_call_during_moves(seed: u64) -> Duration {
+    let (mut options, mut random) =
+        (MemoryOptions::new(Threads::One, seed), StdRng::seed_from_u64(seed));
+    options.settings = settings(TICK, 3, ELECTION_TICKS.into());
+    let (cluster, group) = start_with_group(options, 5, (NAME, 3)).await;
+    for node in &cluster.nodes {
+        for (actor, most_ms) in [(ActorKind::Applier, 400), (ActorKind::LogWriter, 100)] {
+            node.gate.set_takes(actor, Duration::from_millis(random.random_range(0..most_ms)));
+        }
+    }
+    let (api, is_over) = (&cluster.node(2).api, Arc::<AtomicBool>::default());
+    let start = |node| tokio::spawn(write(handle(&cluster, node), node, is_over.clone()));
+    let writers = [1, 2, 3, 4, 5].map(start);
+    for nodes in [&[3, 4, 5][..], &[1, 2], &[5], &[1, 2, 3]] {
+        api.move_group(group, nodes.iter().copied().map(NodeId::new)).await.expect("all nodes run");
+        api.read_metadata().await.expect("all nodes run");
+        wait_until("the move", DEADLINE, || api.metadata().groups()[&group].is_settled).await;
+    }
+    is_over.store(true, Relaxed);
+    let mut longest = Duration::ZERO;
+    for writer in writers {
+        longest = longest.max(writer.await.expect("no call has failed"));
+    }
+    cluster.stop().await;
+    longest
+}
+
+#[test]
+fn a_move_keeps_no_call_waiting_for_an_election_timeout() {
+    let seeds = std::env::var("SEEDS").map_or(SEEDS, |count| count.parse().expect("a number"));
+    let stalls = |seed: &u64| {
+        let longest = simulate(longest_call_during_moves(*seed));
+        println!("seed {seed}: the longest call took {longest:?}");
+        longest >= ELECTION_TICKS * TICK
+    };
+    assert_eq!((1..=seeds).find(stalls), None);
+    Mutation::set(Some(Mutation::TransferNotRepeated));
+    assert!((1..=seeds).any(|seed| stalls(&seed)), "no seed has a successor that is late");
+}
