@@ -34,7 +34,7 @@ const SERVICES_REPORT_WITHIN: Duration = Duration::from_secs(15);
 
 /// Why the node is not ready, one line each; empty if it is.
 pub fn unready(parts: &NodeParts) -> Vec<String> {
-    let mut reasons = reasons(parts, |_| true);
+    let mut reasons = unready_except(parts, &BTreeSet::new());
     let refusals = parts.directory.fitness.refusals().into_iter();
     let own = refusals.filter(|(kind, _)| is_served_elsewhere(parts, kind)).map(|(_, why)| why);
     reasons.extend(BTreeSet::from_iter(own));
@@ -50,10 +50,20 @@ fn is_served_elsewhere(parts: &NodeParts, kind: &str) -> bool {
 
 /// As [`unready`], without the state of services, and of single groups other than the registry.
 pub fn unready_as_node(parts: &NodeParts) -> Vec<String> {
-    reasons(parts, |group| group == REGISTRY_GROUP)
+    reasons(parts, &|group| group == REGISTRY_GROUP, &BTreeSet::new())
 }
 
-fn reasons(parts: &NodeParts, counts: fn(GroupId) -> bool) -> Vec<String> {
+/// As [`unready`], without the state of services, and without waiting for the groups `ignored`.
+pub fn unready_except(parts: &NodeParts, ignored: &BTreeSet<GroupId>) -> Vec<String> {
+    reasons(parts, &|group| !ignored.contains(&group), ignored)
+}
+
+/// The health of a replica matters if it `counts`, and its first vote unless it is `unawaited`.
+fn reasons(
+    parts: &NodeParts,
+    counts: &dyn Fn(GroupId) -> bool,
+    unawaited: &BTreeSet<GroupId>,
+) -> Vec<String> {
     if let Some(fence) = parts.fencing.of_node() {
         return vec![fence.to_string()];
     }
@@ -63,7 +73,8 @@ fn reasons(parts: &NodeParts, counts: fn(GroupId) -> bool) -> Vec<String> {
     let waits = parts.founder.iter().flat_map(|bootstrapper| bootstrapper.waits_for());
     let mut reasons: Vec<_> = waits.map(|why| format!("no group is bootstrapped: {why}")).collect();
     if reasons.is_empty() {
-        let arrival = arrive(parts);
+        let is_awaited = |lack: &Lack| lack.group.is_none_or(|it| !unawaited.contains(&it));
+        let arrival = Vec::from_iter(arrive(parts).into_iter().filter(is_awaited).map(|it| it.why));
         let has_registry = parts.cluster.map().has_registry();
         let has_worse_links = parts.directory.fitness.conditions().has_worse_links();
         let (groups, registry) =
@@ -205,19 +216,34 @@ fn trouble(status: &GroupStatus, is_new_ignored: bool) -> Option<String> {
     }
 }
 
+/// Something that a node has lacked since its start.
+pub(crate) struct Lack {
+    /// The group that it waits for; `None` if it concerns the whole node.
+    group: Option<GroupId>,
+    why: String,
+}
+
+impl Lack {
+    fn only(group: Option<GroupId>, why: impl Into<String>) -> Vec<Self> {
+        vec![Self { group, why: why.into() }]
+    }
+}
+
 /// What the node still lacks since its start. Once that is nothing, it stays so.
-pub(crate) fn arrive(parts: &NodeParts) -> Vec<String> {
+pub(crate) fn arrive(parts: &NodeParts) -> Vec<Lack> {
     if parts.slots.cluster.has_arrived.load(SeqCst) {
         return Vec::new();
     }
     let lacks = if !registry_client::knows_cluster(parts) {
-        vec![
-            "this node has an empty data directory, and has not joined or bootstrapped a cluster yet"
-                .into(),
-        ]
+        Lack::only(
+            None,
+            "this node has an empty data directory, and has not joined or bootstrapped a cluster yet",
+        )
     } else if registry_client::is_in_reach(parts) {
         let registry = parts.registry_view().confirmed();
-        let unread = || vec!["the registry has not answered since this node started".into()];
+        // With one replica's copy of it, the node can serve topics.
+        let group = parts.registry_view().newest().map(|_| REGISTRY_GROUP);
+        let unread = || Lack::only(group, "the registry has not answered since this node started");
         registry.map_or_else(unread, |registry| missing(parts, &registry))
     } else {
         Vec::new()
@@ -228,21 +254,21 @@ pub(crate) fn arrive(parts: &NodeParts) -> Vec<String> {
     lacks
 }
 
-fn missing(parts: &NodeParts, registry: &Registry) -> Vec<String> {
+fn missing(parts: &NodeParts, registry: &Registry) -> Vec<Lack> {
     if registry.nodes().get(&parts.node).is_none_or(|own| own.data != parts.data) {
-        return vec!["the cluster has not accepted this data directory yet".to_owned()];
+        return Lack::only(None, "the cluster has not accepted this data directory yet");
     }
     if let Some(node) = blocks_first_replicas(registry, &parts.directory) {
-        return vec![format!(
-            "this node gets no replicas until node {node} has registered its groups"
-        )];
+        let why = format!("this node gets no replicas until node {node} has registered its groups");
+        return Lack::only(None, why);
     }
     let kept = registry.groups().iter().filter(|(_, record)| !record.is_removed);
     let awaited = kept.filter(|(group, record)| is_awaited(parts, registry, **group, record));
-    let line = |(group, record): (&GroupId, &GroupRecord)| {
-        format!("{}: this node's replica does not vote yet", title(*group, &record.name))
+    let lack = |(&group, record): (&GroupId, &GroupRecord)| Lack {
+        group: Some(group),
+        why: format!("{}: this node's replica does not vote yet", title(group, &record.name)),
     };
-    awaited.map(line).collect()
+    awaited.map(lack).collect()
 }
 
 /// The node that a node without replicas waits for. The registry plans no replica until every node has registered its

@@ -21,6 +21,8 @@ use crate::runtime::mailbox::{ActorKind, offer};
 
 /// A disk counts as stalled after this long, so that its leaderships have moved within 5 s.
 const STALLED_AFTER: Duration = Duration::from_secs(3);
+/// No topic can have this kind.
+const NO_KIND: &str = "/";
 
 impl NodeParts {
     /// Before each round of heartbeats.
@@ -207,10 +209,10 @@ impl NodeParts {
         if unled_voters.is_some_and(|voters| conditions.may_miss_leader(&voters)) {
             return Some(Outage::Unknown);
         }
-        let outage = conditions.outage_without(led.as_deref(), (kind, minimum.into()), stopped);
-        // The registry takes changes on a short disk: they may free space.
-        outage
-            .filter(|it| group != REGISTRY_GROUP || !matches!(it, Outage::NoSpace { .. }))
+        // No service's obstacle stops the registry. It takes changes even on a short disk: they may free space.
+        let kind = if group == REGISTRY_GROUP { NO_KIND } else { kind };
+        conditions
+            .outage_without(led.as_deref(), (kind, minimum.into()), stopped)
             .or_else(|| conditions.outage_of_machine(group, led?.leader))
     }
 }

@@ -5,6 +5,7 @@
 //! | `/livez` | none | 200 while requests are served, no failed store needs a restart, and every thread that must never block answers, else 503; never asks a group (OB-6) |
 //! | `/readyz` | none | 200 if the stores work and every local group is healthy and has a leader, and no fault of its own links keeps a group from it, else 503 and why |
 //! | `/readyz/KIND` | none | the same, if this node also serves the clients of that kind of group: see `probes` |
+//! | `/readyz/KIND/writes` | none | the same, if all groups of that kind also take writes |
 //! | `/` | none | the status page: see [`crate::admin::page`] |
 //! | `/summary`, `/events` | read | what it shows |
 //! | `/metrics` | read | Prometheus text |

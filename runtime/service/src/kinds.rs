@@ -55,7 +55,7 @@ pub(crate) fn of_topic(name: &str) -> Option<&str> {
     Some(name.strip_prefix(PREFIX)?.split_once('/')?.0)
 }
 
-/// The name that probes and refusals have for a kind that a node announces. Operators know the groups without a topic as keyspaces.
+/// The name that probes and messages have for a kind that a node announces. Operators know the groups without a topic as keyspaces.
 pub(crate) fn shown(announced: &str) -> &str {
     if announced.is_empty() { KEYSPACE } else { announced }
 }
@@ -110,6 +110,11 @@ impl Kinds {
         let mut kinds = self.all();
         kinds.extend((self.has_named_groups && self.lacks_keyspaces).then_some(KEYSPACE));
         kinds
+    }
+
+    /// The reverse of [`shown`], for one of [`Self::probed`].
+    pub(crate) fn announced<'a>(&self, probed: &'a str) -> &'a str {
+        if probed == KEYSPACE && self.lacks_keyspaces { "" } else { probed }
     }
 
     pub(crate) fn has_only_keyspaces(&self) -> bool {

@@ -79,6 +79,7 @@ async fn the_parts_serve_and_a_panic_in_the_stop_fails_the_program() {
     let (program, args, Addresses { client, admin, .. }) = prepare(&dir);
     let service = async |mut context: Context| {
         shows(admin, "/readyz/keyspace", "has not begun to serve its port").await;
+        assert!(context.node().fitness().refusal("").is_some(), "its leaders must move");
         let (routes, stopped) = (context.admin_routes(), context.stopped());
         let routes = routes.into_make_service_with_connect_info::<SocketAddr>();
         context.serve_with(|port| async {

@@ -148,7 +148,7 @@ pub enum Outage {
     /// This node cannot tell: no leader reports to it, but its link to a voter is broken or slow. The group may go on behind that
     /// link, and calls may reach it through another replica.
     Unknown,
-    /// The leader's node has no listener for the group's clients.
+    /// The leader's node has no listener for the group's clients, or refuses all of them.
     #[non_exhaustive]
     NoListener {
         /// That node.
@@ -725,7 +725,10 @@ impl fmt::Display for Impairment {
                 }
                 Obstacle::LowSpace => write!(f, "the disk is too full for new data of {kind:?}"),
                 Obstacle::NoSpace => write!(f, "replicas of {kind:?} fall behind to save space"),
-                Obstacle::NoListener => write!(f, "this node has no listener for {kind:?}"),
+                Obstacle::NoListener if kind.is_empty() => {
+                    f.write_str("this node serves no clients of groups without a topic")
+                }
+                Obstacle::NoListener => write!(f, "this node serves no clients of {kind:?}"),
             },
         }
     }
@@ -752,7 +755,10 @@ impl fmt::Display for Outage {
                 f.write_str("a faulty link keeps this node from seeing a leader: ask another node")
             }
             Self::NoListener { leader } => {
-                write!(f, "its leader, node {leader}, has no listener for its clients")
+                write!(
+                    f,
+                    "its leader, node {leader}, has no listener for its clients, or refuses them"
+                )
             }
             Self::DiskStalled { leader } => {
                 write!(f, "the disk of its leader, node {leader}, is stalled or full")

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::PoisonError;
 use std::time::Duration;
 
-use polyraft_actors::control::first_nodes;
+use polyraft_actors::control::{first_nodes, readiness};
 use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_core::cluster::fitness::{Impairment, Obstacle, Outage};
 use polyraft_core::ids::{GroupId, NodeId, Term};
@@ -39,6 +39,12 @@ impl Fitness<'_> {
     /// them elsewhere after [`Impairment::CutOff`] or [`Impairment::BrokenLink`]: this node may not know the leaders.
     pub fn impairments(self) -> Vec<Impairment> {
         self.parts.directory.fitness.impairments()
+    }
+
+    /// As [`Node::unready`], for the clients of one service: the groups `ignored` do not count, nor does any service's
+    /// [refusal](Self::refusal).
+    pub fn unready_except(self, ignored: &BTreeSet<GroupId>) -> Vec<String> {
+        readiness::unready_except(self.parts, ignored)
     }
 
     /// The pairs of running nodes, ascending, whose links have been broken or slow for an election timeout, as far as one of

@@ -194,6 +194,13 @@ async fn the_probe_of_a_kind_fails_in_an_outage_that_leaves_the_node_ready() {
     retried(|| probe("/readyz/toy")).await;
     node.fitness().set_obstacle("toy", Obstacle::NoListener, true);
     fails("/readyz/toy", "serves its clients; t/0: ").await;
+    fails("/readyz/toy/writes", "t/0: its leader, node 1, has no listener").await;
+    node.fitness().set_obstacle("toy", Obstacle::NoListener, false);
+    retried(|| probe("/readyz/toy/writes")).await;
+    node.fitness().set_at_quota(&[node.partition(&topic, 0).unwrap().id()]);
+    fails("/readyz/toy/writes", "t/0: it has reached its quota").await;
+    let reads = String::from_utf8(probe("/readyz/toy").await.unwrap().to_vec()).unwrap();
+    assert_eq!(reads, "ok\ngroups that take no writes: 1; see /readyz/toy/writes\n");
     fails("/readyz/kafka", "has no listener").await;
     fails("/readyz/kafka-groups", "has no listener").await;
     fails("/readyz/etcd", "the kinds are keyspace, kafka").await;

@@ -1,17 +1,19 @@
-//! Probes for supervisors and load balancers: `/livez`, `/readyz` and `/readyz/KIND`.
+//! Probes for supervisors and load balancers: `/livez`, `/readyz`, `/readyz/KIND` and `/readyz/KIND/writes`.
 //!
 //! `/readyz` stays at 200 in an outage of one service that all nodes have: the other services and the operator's commands must
-//! still reach them. `/readyz/KIND` is for the clients of one service, and fails then.
+//! still reach them. `/readyz/KIND` is for the clients of one service, and fails then. It passes while any of them can be served
+//! as well here as elsewhere. `/readyz/KIND/writes` passes only while all can.
 //!
 //! Promise: no probe waits for a group, a disk or a peer.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::routing::get;
 use axum::{Extension, Router};
-use polyraft::{Node, Outage, REGISTRY_GROUP};
+use polyraft::{GroupId, Impairment, Node, Outage, REGISTRY_GROUP};
 use polyraft_api::report::readiness_of;
 
 use super::Admin;
@@ -20,12 +22,15 @@ use crate::kinds::Kinds;
 
 /// A node whose threads have been silent for this long hangs.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(15);
+/// Groups whose outages an answer names.
+const OUTAGES_SHOWN: usize = 10;
 
 pub(super) fn routes(kinds: Kinds) -> Router<Admin> {
     Router::new()
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
-        .route("/readyz/{kind}", get(readyz_for_kind).layer(Extension(kinds)))
+        .route("/readyz/{kind}", get(readyz_for_kind).layer(Extension(kinds.clone())))
+        .route("/readyz/{kind}/writes", get(readyz_for_writes).layer(Extension(kinds)))
 }
 
 async fn livez(State(admin): State<Admin>) -> Answer {
@@ -56,23 +61,26 @@ async fn readyz_for_kind(
     State(admin): State<Admin>,
     Extension(kinds): Extension<Kinds>,
     Path(kind): Path<String>,
-) -> Answer {
-    if !kinds.probed().contains(&kind.as_str()) {
-        let known = kinds.probed().join(", ");
-        return (
-            StatusCode::NOT_FOUND,
-            format!("kind {kind:?} is unknown: the kinds are {known}\n"),
-        );
+) -> Result<Answer, Answer> {
+    let KindState { reasons, outages } = KindState::of(&admin, &kinds, &kind)?;
+    let (status, mut text) = readiness(&reasons);
+    if reasons.is_empty() && !outages.is_empty() {
+        text +=
+            &format!("groups that take no writes: {}; see /readyz/{kind}/writes\n", outages.len());
     }
-    let mut reasons = unready(&admin);
-    let refusal = match kinds.has_listener(&kind) {
-        true => admin.node.fitness().refusal(&kind),
-        false => Some(format!("this node has no listener for {kind:?}")),
-    };
-    // The node's own reasons have it if a peer does better.
-    reasons.extend(refusal.filter(|why| !reasons.contains(why)));
-    reasons.extend(outage_of_all(&admin.node, &kinds, &kind));
-    readiness(&reasons)
+    Ok((status, text))
+}
+
+async fn readyz_for_writes(
+    State(admin): State<Admin>,
+    Extension(kinds): Extension<Kinds>,
+    Path(kind): Path<String>,
+) -> Result<Answer, Answer> {
+    let KindState { mut reasons, outages } = KindState::of(&admin, &kinds, &kind)?;
+    let more = outages.len().saturating_sub(OUTAGES_SHOWN);
+    reasons.extend(outages.into_iter().take(OUTAGES_SHOWN));
+    reasons.extend((more > 0).then(|| format!("and {more} more")));
+    Ok(readiness(&reasons))
 }
 
 fn unready(admin: &Admin) -> Vec<String> {
@@ -86,26 +94,80 @@ fn readiness(reasons: &[String]) -> Answer {
     }
 }
 
-/// A line if there are groups of `kind`, and not one of them answers even reads.
-fn outage_of_all(node: &Node, kinds: &Kinds, kind: &str) -> Option<String> {
-    let (registry, mut first) = (node.metadata(), None);
-    for (&group, record) in registry.groups() {
-        if group == REGISTRY_GROUP || record.is_removed || kinds.of(&record.name) != kind {
-            continue;
+/// How one service does, as this node sees it.
+struct KindState {
+    /// Why its clients should not come here.
+    reasons: Vec<String>,
+    /// A line for each of its groups that takes no writes.
+    outages: Vec<String>,
+}
+
+impl KindState {
+    fn of(admin: &Admin, kinds: &Kinds, kind: &str) -> Result<Self, Answer> {
+        if !kinds.probed().contains(&kind) {
+            let known = kinds.probed().join(", ");
+            let why = format!("kind {kind:?} is unknown: the kinds are {known}\n");
+            return Err((StatusCode::NOT_FOUND, why));
         }
-        match node.fitness().outage(group)? {
-            // Where this node's links are the cause, its own reasons say so.
-            Outage::Unknown => return None,
-            outage if outage.allows_reads() => return None,
-            outage => first.get_or_insert((group, outage)),
+        let (node, fitness) = (&admin.node, admin.node.fitness());
+        let groups = KindGroups::of(node, kinds, kind);
+        let mut reasons = match node.has_registry() {
+            true => fitness.unready_except(&groups.ignored),
+            false => unready(admin),
         };
+        let refusal = match kinds.has_listener(kind) {
+            true => fitness.refusal(kinds.announced(kind)),
+            false => Some(format!("this node has no listener for {kind:?}")),
+        };
+        reasons.extend(refusal.filter(|why| !reasons.contains(why)));
+        if let Some(first) = groups.outages.first().filter(|_| !groups.has_readable) {
+            reasons.push(format!("no group of kind {kind:?} serves its clients; {first}"));
+        }
+        Ok(Self { reasons, outages: groups.outages })
     }
-    let (group, outage) = first?;
-    let why = match registry.restored_from(group) {
-        (_, Some(_)) => "its restore is unfinished".to_owned(),
-        (_, None) => outage.to_string(),
-    };
-    Some(format!("no group of kind {kind:?} serves its clients; {}: {why}", registry.title(group)))
+}
+
+/// The registry's groups, as the probe of one kind counts them.
+#[derive(Default)]
+struct KindGroups {
+    /// The registry, the groups of other kinds, and those that no other node serves either.
+    ignored: BTreeSet<GroupId>,
+    outages: Vec<String>,
+    /// Whether one of the kind answers reads, or may: where this node's links are the cause, its own reasons say so.
+    has_readable: bool,
+}
+
+impl KindGroups {
+    fn of(node: &Node, kinds: &Kinds, kind: &str) -> Self {
+        let (registry, mut groups) = (node.metadata(), Self::default());
+        // Then it cannot tell what the others serve.
+        let is_cut_off = node.fitness().impairments().contains(&Impairment::CutOff);
+        groups.ignored.insert(REGISTRY_GROUP);
+        for (&group, record) in registry.groups() {
+            if group == REGISTRY_GROUP || record.is_removed || kinds.of(&record.name) != kind {
+                groups.ignored.insert(group);
+                continue;
+            }
+            let why = match node.fitness().outage(group) {
+                None if groups.has_readable || node.group(&record.name).is_some() => None,
+                None => Some("the registry has not told this node where it is".to_owned()),
+                Some(outage) if outage == Outage::Unknown || outage.allows_reads() => {
+                    groups.has_readable = true;
+                    Some(outage.to_string())
+                }
+                Some(outage) => {
+                    groups.ignored.extend((!is_cut_off).then_some(group));
+                    let restore = registry.restored_from(group).1;
+                    Some(restore.map_or(outage.to_string(), |_| "its restore is unfinished".into()))
+                }
+            };
+            groups.has_readable |= why.is_none();
+            groups.outages.extend(why.map(|why| format!("{}: {why}", registry.title(group))));
+        }
+        let lost = registry.lost_partitions().filter(|(topic, _)| topic.kind() == kind);
+        groups.outages.extend(lost.map(|(topic, at)| format!("{}/{at}: it is lost", topic.name())));
+        groups
+    }
 }
 
 #[cfg(test)]

@@ -199,14 +199,14 @@ fn unserved(node: &Node) -> Vec<String> {
     let members = metadata.nodes().iter().filter(|(_, record)| record.is_member());
     for &id in members.map(|(id, _)| id) {
         let kinds = Vec::from_iter(metadata.machines(id).map(|(kind, _)| kind));
-        for kind in kinds.iter().filter(|_| !kinds.contains(&KEYSPACE)).map(|it| shown(it)) {
+        for &kind in kinds.iter().filter(|_| !kinds.contains(&KEYSPACE)) {
             if node.fitness().obstacles(kind).contains(&(id, Obstacle::NoListener)) {
                 refusing.entry(kind).or_default().insert(id.get());
             }
         }
     }
     let sentence = |(kind, nodes): (&str, BTreeSet<u64>)| {
-        let why = node.fitness().refusal(kind);
+        let (why, kind) = (node.fitness().refusal(kind), shown(kind));
         let why = why.unwrap_or_else(|| format!("/readyz/{kind} there says why"));
         format!("no client of kind {kind:?} is served on {}: {why}", wording::nodes(&nodes))
     };

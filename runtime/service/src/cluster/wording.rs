@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use polyraft::{GroupId, REGISTRY_GROUP, Registry};
+use polyraft_api::report::GroupReport;
 
 /// Most entries of a list in a message.
 const LISTED_MAX: usize = 10;
@@ -39,11 +40,12 @@ pub fn partition_titles(
     groups.filter_map(|id| Some((id, partition_title(registry, GroupId::new(id))?))).collect()
 }
 
-/// A replica's `health`, or its group's `refusal` of writes if the replica itself is healthy.
-pub fn health(health: &str, refusal: Option<&String>) -> String {
-    match refusal {
-        Some(why) if health == "healthy" => format!("no writes: {why}"),
-        _ => health.to_owned(),
+/// A replica's health. If the replica itself is healthy, its lack of a leader or its group's `refusal` of writes takes that place.
+pub fn health(replica: &GroupReport, refusal: Option<&String>) -> String {
+    match (replica.health.as_str(), replica.leader, refusal) {
+        ("healthy", _, Some(why)) => format!("no writes: {why}"),
+        ("healthy", None, _) => "no leader".to_owned(),
+        (health, ..) => health.to_owned(),
     }
 }
 

@@ -43,8 +43,8 @@ impl Refusals {
         let now = reasons.values().next();
         // A service may have set a refusal of its own.
         if now != before.as_ref() {
-            let kind = kinds::shown(kind);
             node.fitness().set_refusal(kind, now.map(String::as_str));
+            let kind = kinds::shown(kind);
             // Every start has that one.
             if let Some((_, why)) = reasons.first_key_value().filter(|it| *it.0 != Need::Server) {
                 tracing::warn!(target: LOG_TARGET, kind, why, "the service refuses its clients");

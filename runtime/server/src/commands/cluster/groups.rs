@@ -70,7 +70,7 @@ fn table(answer: &Titled<RankedGroups>) -> String {
             format!("{:.1}", ranked.entries_per_second),
             ranked.lag_entries.to_string(),
             group.commit.to_string(),
-            wording::health(&group.health, answer.outages.get(&group.group)),
+            wording::health(group, answer.outages.get(&group.group)),
         ]);
     }
     let (shown, total) = (ranked.groups.len(), ranked.groups_total);
@@ -116,10 +116,13 @@ orders    leader     3       1       12.3    2     120  healthy
         assert_eq!(table(&answer), expected);
         answer.titles.insert(7, "events/3".into());
         answer.outages.insert(7, "its disks are full".into());
-        let answer = serde_json::from_slice(&serde_json::to_vec(&answer).unwrap()).unwrap();
+        let mut answer = serde_json::from_slice(&serde_json::to_vec(&answer).unwrap()).unwrap();
         let text = table(&answer);
         assert!(text.contains("\nname      role") && text.contains("\nevents/3  leader"), "{text}");
         assert!(text.ends_with("  no writes: its disks are full\n"), "{text}");
+        answer.outages.clear();
+        answer.body.groups[0].group.leader = None;
+        assert!(table(&answer).ends_with("  no leader\n"), "{}", table(&answer));
     }
 
     #[test]

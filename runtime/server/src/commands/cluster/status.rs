@@ -79,7 +79,7 @@ fn table(status: &StatusReport) -> String {
             group.leader.map_or_else(|| "none".to_owned(), |leader| leader.to_string()),
             group.commit.to_string(),
             group.applied.to_string(),
-            wording::health(&group.health, status.outages.get(&group.group)),
+            wording::health(group, status.outages.get(&group.group)),
         ]);
     }
     text + "\n" + &groups.text()
