@@ -63,7 +63,7 @@ pub async fn require_version(
     parts: &Arc<NodeParts>,
     group: GroupId,
     version: u32,
-) -> Result<bool, ReplicaError> {
+) -> Result<bool, RegistryError> {
     let registry = registry_client::confirmed(parts).await?;
     let Some(registry) = registry.filter(|it| it.version() >= WITH_MACHINES) else {
         return Ok(false);
@@ -71,7 +71,7 @@ pub async fn require_version(
     if registry.required_version(group) < version {
         registry_client::insist(parts, LayoutCommand::RequireVersion(group, version).into())
             .await?;
-        // A recovery on this node reads its own copy.
+        // A recovery asks for this node's copy: the registry's last replica may lack the version.
         registry_client::confirmed(parts).await?;
     }
     Ok(true)

@@ -109,6 +109,17 @@ pub struct Surveyed {
     pub directories: ::prost::alloc::vec::Vec<Directory>,
     #[prost(message, repeated, tag = "4")]
     pub positions: ::prost::alloc::vec::Vec<Position>,
+    /// as the node has last read them in the registry; only in a survey of all groups
+    #[prost(message, repeated, tag = "5")]
+    pub required_versions: ::prost::alloc::vec::Vec<RequiredVersion>,
+}
+/// Of a group's state machines. From cluster version 14 on.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RequiredVersion {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(uint32, tag = "2")]
+    pub version: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Directory {
@@ -401,6 +412,9 @@ pub struct Recover {
     /// for its machine, before any other
     #[prost(bytes = "bytes", tag = "4")]
     pub command: ::prost::bytes::Bytes,
+    /// of its machine, which its log may lack
+    #[prost(uint32, tag = "5")]
+    pub required_version: u32,
 }
 /// The row `00 72` of a state that was restored or recovered, until the next entry is applied.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -42,6 +42,10 @@ pub struct RecoveryPlan {
     /// and stay down until they are recovered.
     #[serde(default)]
     pub left_out: Vec<String>,
+    /// By group id, the highest [machine version](crate::Node::machine_version) that any surviving node has seen recorded. The recovery
+    /// records it again.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub required_versions: BTreeMap<u64, u32>,
 }
 
 /// What a recovery does with one group.

@@ -9,7 +9,7 @@ use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId};
 use polyraft_core::maintenance::MaintenanceError;
 use polyraft_core::maintenance::proto::call::Kind;
 use polyraft_core::maintenance::proto::{
-    Answer, Directory, Member, Position, Survey, Surveyed, Version,
+    Answer, Directory, Member, Position, RequiredVersion, Survey, Surveyed, Version,
 };
 use polyraft_core::maintenance::survivors::Survivors;
 use polyraft_core::status::{GroupStatus, Health, Role};
@@ -109,7 +109,18 @@ pub(super) async fn here(parts: &Arc<NodeParts>, survey: Survey) -> Outcome<Surv
     };
     let connected = parts.peers().into_iter().filter(|peer| is_connected(parts, *peer));
     let connected = connected.map(NodeId::get).collect();
-    Ok(Surveyed { data: parts.data, connected, directories, positions })
+    let required_versions =
+        if survey.groups.is_empty() { required_versions(parts) } else { Vec::new() };
+    Ok(Surveyed { data: parts.data, connected, directories, positions, required_versions })
+}
+
+fn required_versions(parts: &NodeParts) -> Vec<RequiredVersion> {
+    let registry = parts.registry_view().newest().unwrap_or_default();
+    let of = |group: &GroupId| RequiredVersion {
+        group: group.get(),
+        version: registry.required_version(*group),
+    };
+    registry.groups().keys().map(of).filter(|it| it.version > 0).collect()
 }
 
 /// A replica's position by its status. Its last entry need not be durable.

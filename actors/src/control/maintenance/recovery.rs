@@ -93,8 +93,8 @@ async fn recover_running(parts: &Arc<NodeParts>, call: Recover) -> Outcome<()> {
 async fn jump(parts: &NodeParts, call: Recover, (last, term): (LogIndex, Term)) -> Outcome<()> {
     let (group, (done, installed)) = (GroupId::new(call.group), oneshot::channel());
     let voter = Member { replica: ReplicaId::new(call.replica), node: parts.node };
-    let required = parts.registry_view().newest().map_or(0, |it| it.required_version(group));
-    let jump = Jump::new((last, term), voter, parts.time_ms(), call.command).requiring(required);
+    let jump = Jump::new((last, term), voter, parts.time_ms(), call.command)
+        .requiring(call.required_version);
     let (cut, jump) = (jump.cut.clone(), Some(Box::new(jump)));
     let install = InstallGroup { group, copy: 0, cut, create: None, jump, done };
     deliver_fact(&parts.supervisor().ok_or_else(restarted)?, install);

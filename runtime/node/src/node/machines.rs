@@ -12,11 +12,11 @@ use crate::node::Node;
 impl Node {
     /// The lowest [version](crate::StateMachine::machine_version) among all replicas of a group, learners and those being
     /// added included. Works on any node that knows the group. It asks the registry and every replica, so keep the answer.
-    /// It holds for this group id.
+    /// It holds for this group id. [`TopicHandle::partition_with_version`](crate::TopicHandle::partition_with_version) keeps it for you.
     ///
     /// **The group records the answer, and that cannot be undone:** from then on, a replica with an older machine is faulted before
     /// it applies anything. Below cluster version 7 nothing is recorded. Below 14, or without a registry, a restore may
-    /// lose the record. Either is logged as a warning. A recovery loses it if the survivor has not read it, so ask again after one.
+    /// lose the record. Either is logged as a warning. A recovery keeps it while one node survives that has read it, as this one has.
     ///
     /// # Errors
     /// A replica's version is still unknown after 5 s: the error names its node. Or the registry does not answer, or has

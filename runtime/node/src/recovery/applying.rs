@@ -10,10 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use polyraft_actors::control::maintenance::positions::ask_all;
 use polyraft_actors::control::maintenance::{Outcome, Refused, Unavailable, call, retried};
-use polyraft_actors::control::registry_client;
+use polyraft_actors::control::{machine_calls, registry_client};
 use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_core::cluster::registry::{
     Command, REGISTRY_GROUP, Recovery, Refusal, RegistryError, StoredGroup, codec,
@@ -23,7 +22,7 @@ use polyraft_core::ids::{GroupId, NodeId, ReplicaId};
 use polyraft_core::maintenance::proto::call::Kind;
 use polyraft_core::maintenance::proto::{Directory, GiveUp, Recover};
 
-use super::facts::{Facts, nothing_to_recover};
+use super::facts::{Facts, highest, nothing_to_recover};
 use super::verdicts::Verdicts;
 use super::{Fate, GroupRecovery, RecoveryPlan, Survivor};
 use crate::backup::transfer::each;
@@ -61,6 +60,7 @@ pub(super) async fn apply(node: &Node, plan: &RecoveryPlan) -> Outcome<RecoveryP
     // From here on no log of these groups grows.
     let (facts, left) = left_of(node, plan, &mut verdicts).await?;
     recover_registry(node, &facts, &left).await?;
+    record_versions(node, &left).await?;
     let groups = left.groups.iter().filter(|it| it.group != REGISTRY_GROUP.get());
     let steps = groups.filter_map(|GroupRecovery { group, title, fate }| {
         let Fate::Recovered(survivor) = fate else { return None };
@@ -68,12 +68,14 @@ pub(super) async fn apply(node: &Node, plan: &RecoveryPlan) -> Outcome<RecoveryP
         let faulted = Vec::from_iter(
             survivor.deleted_on.iter().map(|id| replicas[&NodeId::new(*id)].replica),
         );
-        Some((*group, title.clone(), survivor.clone(), faulted))
+        let required_version = left.required_versions.get(group).copied().unwrap_or(0);
+        let recover = Recover { required_version, ..recover_from(*group, survivor) };
+        Some((title.clone(), survivor.node, recover, faulted))
     });
-    let recovered = each(Vec::from_iter(steps), AT_ONCE, |(group, title, survivor, faulted)| {
+    let recovered = each(Vec::from_iter(steps), AT_ONCE, |(title, survivor, recover, faulted)| {
         let node = node.clone();
         async move {
-            recover_group(&node, group, &survivor, faulted)
+            recover_group(&node, survivor, recover, faulted)
                 .await
                 .map_err(|it| it.about(format_args!("{title:?}")))
         }
@@ -98,6 +100,9 @@ async fn left_of(
     let only: Vec<_> = plan.only.iter().filter(|name| is_there(name)).cloned().collect();
     let (facts, mut left) = verdicts.plan(node, facts, &only).await?;
     left.groups.retain(|_| only.len() == plan.only.len() || !only.is_empty());
+    // Once the registry is recovered, the nodes' copies of it may have less than they had for the plan.
+    left.required_versions =
+        highest(left.required_versions.into_iter().chain(plan.required_versions.clone()));
     let planned: BTreeMap<_, _> = plan.groups.iter().map(|it| (it.group, &it.fate)).collect();
     let has_changed = |now: &&GroupRecovery| match (planned.get(&now.group), &now.fate) {
         (Some(Fate::Recovered(then)), Fate::Recovered(now)) => {
@@ -143,13 +148,9 @@ async fn recover_registry(node: &Node, facts: &Facts, left: &RecoveryPlan) -> Ou
             recovery.survivors =
                 facts.alive.iter().map(|(id, data)| (*id, (address(*id), *data))).collect();
             recovery.held = facts.groups.keys().filter_map(|group| held(facts, *group)).collect();
-            force(
-                node,
-                *group,
-                survivor,
-                codec::encode_command(&Command::Recover(Box::new(recovery))),
-            )
-            .await?;
+            let command = codec::encode_command(&Command::Recover(Box::new(recovery)));
+            force(node, survivor.node, Recover { command, ..recover_from(*group, survivor) })
+                .await?;
         }
         _ => {
             let command = Command::Recover(Box::new(recovery));
@@ -169,6 +170,24 @@ async fn recover_registry(node: &Node, facts: &Facts, left: &RecoveryPlan) -> Ou
     retried(RETRY_MAX, knows_groups).await
 }
 
+/// Gives the registry back the versions that its survivor had missed.
+async fn record_versions(node: &Node, plan: &RecoveryPlan) -> Outcome<()> {
+    let registry = node.metadata();
+    for (&group, &version) in &plan.required_versions {
+        let group = GroupId::new(group);
+        let is_kept = registry.groups().get(&group).is_some_and(|it| !it.is_removed);
+        if is_kept && registry.required_version(group) < version {
+            let record = || async {
+                Ok(machine_calls::require_version(node.parts(), group, version).await?)
+            };
+            if !retried(RETRY_MAX, record).await? {
+                tracing::warn!(%group, version, "the recovered registry is too old to keep a machine version");
+            }
+        }
+    }
+    Ok(())
+}
+
 fn held(facts: &Facts, group: GroupId) -> Option<StoredGroup> {
     let readable = facts.groups[&group].0.iter().filter(|(_, it)| it.replica != 0);
     let members: Vec<_> = readable
@@ -185,14 +204,14 @@ fn held(facts: &Facts, group: GroupId) -> Option<StoredGroup> {
 /// Faulted replicas go first: they might come back, and be a quorum of the old members.
 async fn recover_group(
     node: &Node,
-    group: u64,
-    survivor: &Survivor,
+    survivor: u64,
+    recover: Recover,
     faulted: Vec<u64>,
 ) -> Outcome<()> {
     for replica in faulted.into_iter().filter(|replica| *replica != 0) {
-        retire(node.parts(), GroupId::new(group), replica).await?;
+        retire(node.parts(), GroupId::new(recover.group), replica).await?;
     }
-    force(node, group, survivor, Bytes::new()).await
+    force(node, survivor, recover).await
 }
 
 /// Has the registry replace a replica, unless it has done so.
@@ -207,10 +226,11 @@ pub(super) async fn retire(parts: &Arc<NodeParts>, group: GroupId, replica: u64)
     retried(RETRY_MAX, attempt).await
 }
 
-async fn force(node: &Node, group: u64, survivor: &Survivor, command: Bytes) -> Outcome<()> {
-    let recover =
-        Kind::Recover(Recover { group, replica: survivor.replica, last: survivor.last, command });
-    retried(RETRY_MAX, || call(node.parts(), NodeId::new(survivor.node), recover.clone()))
-        .await
-        .map(drop)
+fn recover_from(group: u64, survivor: &Survivor) -> Recover {
+    Recover { group, replica: survivor.replica, last: survivor.last, ..Recover::default() }
+}
+
+async fn force(node: &Node, survivor: u64, recover: Recover) -> Outcome<()> {
+    let attempt = || call(node.parts(), NodeId::new(survivor), Kind::Recover(recover.clone()));
+    retried(RETRY_MAX, attempt).await.map(drop)
 }

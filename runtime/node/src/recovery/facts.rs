@@ -47,6 +47,7 @@ pub(super) struct Facts {
     pub alive: BTreeMap<NodeId, u64>,
     silent: BTreeMap<NodeId, MaintenanceError>,
     pub groups: BTreeMap<GroupId, Survivors>,
+    required_versions: BTreeMap<u64, u32>,
 }
 
 pub(super) fn nothing_to_recover() -> MaintenanceError {
@@ -92,11 +93,13 @@ impl Facts {
         check_dead(&mut dead, &answers, &registry, is_planned)?;
 
         let alive = answers.iter().map(|(id, answer)| (*id, answer.data)).collect();
+        let required = answers.values().flat_map(|it| &it.required_versions);
+        let required_versions = highest(required.map(|it| (it.group, it.version)));
         let mut groups = replicas(parts, &registry, answers)?;
         if node.has_registry() {
             groups.entry(REGISTRY_GROUP).or_default();
         }
-        Ok(Self { registry, dead, is_planned, alive, silent, groups })
+        Ok(Self { registry, dead, is_planned, alive, silent, groups, required_versions })
     }
 
     pub fn name(&self, group: GroupId) -> String {
@@ -226,8 +229,15 @@ impl Facts {
             only: only.to_vec(),
             groups,
             left_out,
+            required_versions: self.required_versions.clone(),
         })
     }
+}
+
+/// The highest version of each group.
+pub(super) fn highest(versions: impl Iterator<Item = (u64, u32)>) -> BTreeMap<u64, u32> {
+    // Of equal keys the last one stays.
+    BTreeSet::from_iter(versions).into_iter().collect()
 }
 
 /// `details` has the positions, by group and node, for which machines and the logs of faulted replicas were asked too.

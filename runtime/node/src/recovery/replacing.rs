@@ -21,7 +21,9 @@ use polyraft_actors::control::{checked_change, leader_calls};
 use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_core::cluster::cluster_version::WITH_DIGESTS;
 use polyraft_core::cluster::fence::ReplicaFence;
-use polyraft_core::cluster::registry::{REGISTRY_GROUP, Refusal, RegistryError, ReplicaState};
+use polyraft_core::cluster::registry::{
+    REGISTRY_GROUP, Refusal, Registry, RegistryError, ReplicaState,
+};
 use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::maintenance::proto::call::Kind;
 use polyraft_core::maintenance::proto::{Differs, Recover, Reinstate};
@@ -39,9 +41,9 @@ pub(super) async fn replace(
     source: NodeId,
     accept_data_loss: bool,
 ) -> Outcome<BTreeSet<NodeId>> {
-    check(node, group, source).await?;
+    let required_version = check(node, group, source).await?.required_version(group);
     let parts = node.parts().clone();
-    let replacement = Replacement { parts, group, source, accept_data_loss };
+    let replacement = Replacement { parts, group, source, accept_data_loss, required_version };
     let before = replacement.prepare().await?;
     let frozen = match replacement.isolate(&before).await {
         Ok(frozen) => frozen,
@@ -57,7 +59,8 @@ pub(super) async fn replace(
     replaced.map_err(|error| error.about("it may be down until this is repeated"))
 }
 
-async fn check(node: &Node, group: GroupId, source: NodeId) -> Outcome<()> {
+/// Returns the current registry.
+async fn check(node: &Node, group: GroupId, source: NodeId) -> Outcome<Arc<Registry>> {
     node.check_in_service()?;
     let registry = checked_change::current(node.parts()).await?;
     if registry.version() < WITH_DIGESTS {
@@ -74,7 +77,7 @@ async fn check(node: &Node, group: GroupId, source: NodeId) -> Outcome<()> {
     if node.health().await.lacks_snapshots(group) {
         return Err(Refused("its machine's own storage has no snapshots".into()));
     }
-    Ok(())
+    Ok(registry)
 }
 
 struct Replacement {
@@ -82,6 +85,8 @@ struct Replacement {
     group: GroupId,
     source: NodeId,
     accept_data_loss: bool,
+    /// The source's log may lack it.
+    required_version: u32,
 }
 
 impl Replacement {
@@ -161,7 +166,8 @@ impl Replacement {
         }
         let source = &frozen.0[&self.source];
         let (replica, last) = (source.replica, source.last);
-        let recover = Recover { group: self.group.get(), replica, last, command: Bytes::new() };
+        let (group, required_version) = (self.group.get(), self.required_version);
+        let recover = Recover { group, replica, last, required_version, command: Bytes::new() };
         self.tell(self.source, Kind::Recover(recover)).await?;
         for &(_, replica) in &others {
             retire(&self.parts, self.group, replica).await?;
