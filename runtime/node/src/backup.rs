@@ -168,6 +168,8 @@ pub struct Restored {
     pub skipped: Vec<String>,
     /// Those that serve, but whose other replicas were not done when the wait ended. The cluster goes on with them.
     pub copying: Vec<String>,
+    /// Those that were restored, now or earlier, and have a faulted replica. They may serve nothing: see their status.
+    pub faulted: Vec<String>,
     /// What an operator must see to, such as a topic that asks for more nodes than there are.
     pub warnings: Vec<String>,
     /// Whether the restored topics have got [`RestoreOptions::settings`].

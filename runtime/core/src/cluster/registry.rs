@@ -33,7 +33,7 @@ pub use disasters::Recovery;
 use index::{Index, Touched};
 use layouts::{Layout, Rule};
 pub use layouts::{LayoutCommand, NodeProfile, Removal};
-pub use metadata_error::MetadataError;
+pub use metadata_error::{MetadataError, listed};
 pub use open_restore::OpenRestore;
 pub use refusal::{Refusal, RegistryError};
 pub use restoration::{Restoration, RestoreNodes};

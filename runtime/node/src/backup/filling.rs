@@ -52,7 +52,15 @@ pub(super) struct Filled {
     pub replaced: Vec<String>,
     pub skipped: Vec<String>,
     pub copying: Vec<String>,
+    pub faulted: Vec<String>,
     pub warnings: Vec<String>,
+}
+
+impl Filled {
+    /// The groups that may lack a replica in service.
+    pub fn incomplete(&self) -> Vec<String> {
+        [&self.copying[..], &self.faulted].concat()
+    }
 }
 
 #[derive(Default)]
@@ -96,7 +104,7 @@ pub(super) async fn fill(
         }
     }
     send_all(cluster, begun, &meter).await?;
-    filled.copying =
+    (filled.copying, filled.faulted) =
         replicated(cluster, all, STALL_MAX + Duration::from_secs(largest_mib), progress).await?;
     Ok(filled)
 }
@@ -261,22 +269,22 @@ async fn send(
     Ok(())
 }
 
-/// Waits until the groups have their replicas, and then ends the restore. Returns those that have not.
+/// Waits until the groups have their replicas, and then ends the restore. Returns those that have not, and those with a faulted one.
 async fn replicated(
     cluster: &impl Cluster,
     mut left: Vec<Arc<Restoration>>,
     patience: Duration,
     progress: &ProgressHook,
-) -> Result<Vec<String>, BackupError> {
+) -> Result<(Vec<String>, Vec<String>), BackupError> {
     let (meter, mut until) =
         (Meter::new("replicating", left.len(), u64::MAX, progress), Instant::now() + patience);
-    let (mut unfinished, mut copying) = (Vec::new(), Vec::new());
+    let (mut unfinished, mut copying, mut faulted) = (Vec::new(), Vec::new(), Vec::new());
     while let Some(restoration) = left.last() {
         meter.add(0, 0);
         let target = transfer::look(cluster, restoration).await?;
         match target.holds {
             Holds::Restored => {
-                left.pop();
+                faulted.extend(left.pop().filter(|_| target.is_faulted).map(|it| it.title()));
                 unfinished.extend(target.group.filter(|_| target.is_unfinished));
                 meter.add(1, 0);
                 until = Instant::now() + patience;
@@ -297,5 +305,5 @@ async fn replicated(
     if copying.is_empty() {
         report(cluster, Request::Finish, &unfinished).await?;
     }
-    Ok(copying)
+    Ok((copying, faulted))
 }

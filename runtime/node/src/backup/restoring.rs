@@ -94,8 +94,8 @@ pub async fn restore(
     if has_topics && !has_settings {
         warnings.push(WITHOUT_SETTINGS.into());
     }
-    let Filled { restored, replaced, skipped, copying, .. } = filled;
-    Ok(Restored { backup, restored, replaced, skipped, copying, warnings, has_settings })
+    let Filled { restored, replaced, skipped, copying, faulted, .. } = filled;
+    Ok(Restored { backup, restored, replaced, skipped, copying, faulted, warnings, has_settings })
 }
 
 /// Whether the registry stores which restores are unfinished.
@@ -167,9 +167,9 @@ pub async fn import(
     let chunks = std::iter::from_fn(move || next_chunk().transpose()).chain([Ok(first_entry())]);
     let restoration = Arc::new(Restoration::new(GroupId::new(0), name.clone(), source.max(1)));
     let job = Job { restoration, bytes, is_of_whole_topic: false, chunks: Box::new(chunks) };
-    let Filled { restored, copying, .. } = fill(cluster, vec![job], &options).await?;
-    match copying.is_empty() {
-        true => Ok(!restored.is_empty()),
+    let filled = fill(cluster, vec![job], &options).await?;
+    match filled.incomplete().is_empty() {
+        true => Ok(!filled.restored.is_empty()),
         false => Err(Refused(format!(
             "{name:?} is imported, but may not have all replicas yet: see its status"
         ))
@@ -208,11 +208,11 @@ pub async fn recreate(
     };
     let options = RestoreOptions { progress, ..RestoreOptions::default() };
     let filled = fill(cluster, Vec::from_iter(lost.into_iter().map(job)), &options).await?;
-    match filled.copying.is_empty() {
+    match filled.incomplete().is_empty() {
         true => Ok([filled.restored, filled.skipped].concat()),
         false => Err(Refused(format!(
             "{} may not have all replicas yet: see their status",
-            listed(&filled.copying)
+            listed(&filled.incomplete())
         ))
         .into()),
     }

@@ -12,8 +12,9 @@ use polyraft_actors::control::{checked_change, metadata_calls, registry_client, 
 use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_core::cluster::cluster_version::{WITH_FILES, WITH_MOMENTS};
 use polyraft_core::cluster::registry::{
-    Command, OpenRestore, Refusal, Registry, RegistryError, Restoration, RestoreNodes,
+    Command, OpenRestore, Refusal, Registry, RegistryError, Restoration, RestoreNodes, listed,
 };
+use polyraft_core::cluster::topic::Topic;
 use polyraft_core::cluster::{balancer, planner};
 use polyraft_core::entry::Member;
 use polyraft_core::ids::{GroupId, NodeId};
@@ -23,8 +24,6 @@ use polyraft_core::maintenance::survivors::Survivors;
 use super::transfer::{Holds, Seed, Target};
 
 const ADVICE: &str = "Start that node, or remove it as dead";
-const FAULTED: &str = "groups that were restored from this backup before have faulted replicas. If they are left as they are, see their \
-     status, or restore them anew";
 
 /// The target, and the restoration as the registry would get it now.
 pub(super) async fn look(
@@ -37,7 +36,8 @@ pub(super) async fn look(
         Err(soon @ Refusal::BeingDeleted(_)) => return Err(Unavailable(soon.to_string())),
         checked => checked.map_err(RegistryError::from)?,
     }
-    let (restoration, running) = fitted(parts, &registry, restoration);
+    let unfit = Unfit::of(&registry, &restoration);
+    let (restoration, running) = fitted(parts, &registry, restoration, &unfit.nodes);
     let (mut target, open) =
         match (restoration.other_topic(&registry), registry.group_named(restoration.name())) {
             (Some(other), _) => {
@@ -58,11 +58,14 @@ pub(super) async fn look(
         };
     let down = restoration.awaits(&registry);
     let nowhere = || "no node can take it: see their disks and `limits.groups_max`".to_owned();
-    target.obstacle = (target.obstacle)
-        .or(missing_machine(&registry, &restoration, &running))
+    let replaced = restoration.topic().filter(|_| target.holds > Holds::Nothing);
+    target.obstacle = (unfit.leaves_none(&registry, &running))
+        .or(target.obstacle)
+        .or(replaced.and_then(|topic| unfit.leaves_too_few(topic, &running)))
         .or(down.map(|node| format!("node {node} does not run. {ADVICE}")))
         .or(restoration.is_nowhere().then(nowhere));
-    target.warning = target.warning.or_else(|| warning(&registry, &restoration, &running));
+    target.warning = (unfit.warning(&registry, restoration.kind()))
+        .or_else(|| warning(&registry, &restoration, &running));
     Ok((target, restoration.noting(open)))
 }
 
@@ -82,25 +85,59 @@ async fn prepared(parts: &Arc<NodeParts>) -> Outcome<Arc<Registry>> {
     starting.map_or(Ok(registry), |node| Err(Unavailable(format!("node {node} is still joining"))))
 }
 
-/// Why a group cannot be restored, if no member that runs has its state machine.
-fn missing_machine(
-    registry: &Registry,
-    restoration: &Restoration,
-    running: &BTreeSet<NodeId>,
-) -> Option<String> {
-    let kind = restoration.kind();
-    let unfit = registry.nodes_unfit_to_restore(restoration);
-    let what =
-        if kind.is_empty() { "groups without a topic".into() } else { format!("kind {kind:?}") };
-    let what = match registry.version_after(restoration) {
-        0 => format!("state machine for {what}"),
-        version => format!("state machine for {what} in version {version} or later"),
-    };
-    let lacks_all = !unfit.is_empty() && running.is_subset(&unfit);
-    lacks_all.then(|| match registry.joined_members().find(|node| !unfit.contains(node)) {
-        None => format!("no node's program has a {what}, which this backup needs"),
-        Some(node) => format!("node {node} does not run, and no other has a {what}. {ADVICE}"),
-    })
+/// The members that cannot run a group once it is restored.
+struct Unfit {
+    nodes: BTreeSet<NodeId>,
+    /// What they lack, after "a" or "no".
+    machine: String,
+}
+
+impl Unfit {
+    fn of(registry: &Registry, restoration: &Restoration) -> Self {
+        let what = match restoration.kind() {
+            "" => "groups without a topic".to_owned(),
+            kind => format!("kind {kind:?}"),
+        };
+        let machine = match registry.version_after(restoration) {
+            0 => format!("state machine for {what}"),
+            version => format!("state machine for {what} in version {version} or later"),
+        };
+        Self { nodes: registry.nodes_unfit_to_restore(restoration), machine }
+    }
+
+    /// Why a group cannot be restored, if no member that runs has its state machine.
+    fn leaves_none(&self, registry: &Registry, running: &BTreeSet<NodeId>) -> Option<String> {
+        let Self { nodes, machine } = self;
+        let lacks_all = !nodes.is_empty() && running.is_subset(nodes);
+        lacks_all.then(|| match registry.joined_members().find(|node| !nodes.contains(node)) {
+            None => format!("no node's program has a {machine}, which this backup needs"),
+            Some(node) => {
+                format!("node {node} does not run, and no other has a {machine}. {ADVICE}")
+            }
+        })
+    }
+
+    /// Why no data is deleted for a partition, if too few members that run have its state machine for a write.
+    fn leaves_too_few(&self, topic: &Topic, running: &BTreeSet<NodeId>) -> Option<String> {
+        let (able, needed) = ((running - &self.nodes).len(), topic.min_in_sync());
+        (able < needed.into() && !running.is_disjoint(&self.nodes)).then(|| {
+            format!(
+                "it would take no writes: they need {needed} nodes with a {}, and the cluster runs {able}. Start a newer \
+                 program on more nodes, or the older one on all",
+                self.machine
+            )
+        })
+    }
+
+    fn warning(&self, registry: &Registry, kind: &str) -> Option<String> {
+        let too_old = &self.nodes - &registry.nodes_without(kind);
+        let who = match too_old.len() {
+            0 => return None,
+            1 => format!("node {} gets no replica until it has", listed(&too_old)),
+            _ => format!("nodes {} get no replica until they have", listed(&too_old)),
+        };
+        Some(format!("{who} a {}, so groups may lack replicas or refuse writes", self.machine))
+    }
 }
 
 /// With the members that run.
@@ -108,17 +145,17 @@ fn fitted(
     parts: &NodeParts,
     registry: &Registry,
     restoration: Restoration,
+    unfit: &BTreeSet<NodeId>,
 ) -> (Restoration, BTreeSet<NodeId>) {
     let mut usages = metadata_calls::usages(parts);
     usages.retain(|node, _| is_connected(parts, *node));
     let full = usages.iter().filter(|(_, it)| it.disk.is_some_and(planner::is_too_full));
-    let unfit = registry.nodes_unfit_to_restore(&restoration);
     let nodes = RestoreNodes {
         running: registry.joined_members().filter(|node| is_connected(parts, *node)).collect(),
         full: full.map(|(node, _)| *node).collect(),
     };
     let fitted = restoration.fitted(registry, &nodes, |rule, kept| {
-        balancer::for_restore(registry, &usages, rule, kept, &unfit)
+        balancer::for_restore(registry, &usages, rule, kept, unfit)
     });
     (fitted, nodes.running)
 }
@@ -128,18 +165,6 @@ fn warning(
     restoration: &Restoration,
     running: &BTreeSet<NodeId>,
 ) -> Option<String> {
-    let too_old =
-        &registry.nodes_unfit_to_restore(restoration) - &registry.nodes_without(restoration.kind());
-    if !too_old.is_empty() {
-        let (nodes, version) = (
-            Vec::from_iter(too_old.iter().map(NodeId::to_string)),
-            registry.version_after(restoration),
-        );
-        return Some(format!(
-            "nodes {} get no replica until their machine has version {version}, so groups may lack replicas or refuse writes",
-            nodes.join(",")
-        ));
-    }
     if let Some(topic) = restoration.oversized_topic(registry) {
         let (name, voters) = (topic.name(), topic.config().spread.voters);
         let refuses = usize::from(topic.min_in_sync()) > running.len();
@@ -205,10 +230,9 @@ async fn of_group(
     let awaited =
         if registry.version() >= WITH_MOMENTS { open.awaited(&down) } else { down.pop_first() };
     let undeletable = awaited.map(|node| format!("node {node} does not run"));
-    let is_faulted = holds == Holds::Restored && replicas.0.values().any(|it| it.fault.is_some());
     let target = Target {
         holds,
-        warning: is_faulted.then(|| FAULTED.to_owned()),
+        is_faulted: replicas.0.values().any(|it| it.fault.is_some()),
         obstacle: unknown.or(undeletable).map(|why| format!("{why}. {ADVICE}")),
         undeleted: undeleted(parts, registry, group).map(NodeId::get),
         group: (registry.version() >= WITH_MOMENTS).then_some(group.get()),

@@ -272,6 +272,9 @@ pub(super) struct Target {
     /// Whether a restore of the same backup has begun with it and has not ended.
     #[serde(default)]
     pub is_unfinished: bool,
+    /// Whether any of its replicas is faulted.
+    #[serde(default)]
+    pub is_faulted: bool,
 }
 
 /// The replica that receives a backup.

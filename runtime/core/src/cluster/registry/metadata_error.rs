@@ -133,7 +133,9 @@ pub enum MetadataError {
     },
 }
 
-fn listed(nodes: &BTreeSet<NodeId>) -> String {
+/// `1,2,3`.
+#[doc(hidden)]
+pub fn listed(nodes: &BTreeSet<NodeId>) -> String {
     Vec::from_iter(nodes.iter().map(NodeId::to_string)).join(",")
 }
 

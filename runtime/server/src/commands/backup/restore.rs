@@ -183,11 +183,21 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), CommandError> {
         print(&format!("the earlier data of these is deleted:{titles}\n"))?;
     }
     print(&format!("groups restored: {restored}{skipped}; {took:.1} s\n"))?;
-    match lines(done.copying.iter().map(|title| format!("{title:?}"))) {
-        names if names.is_empty() => Ok(()),
-        names => Err(CommandError::failed(format!(
-            "these may not have all replicas yet; see `polyraft cluster status`:{names}"
-        ))),
+    check_replicas(&done)
+}
+
+fn check_replicas(done: &Restored) -> Result<(), CommandError> {
+    let troubles = [
+        ("may not have all replicas yet", &done.copying),
+        ("have faulted replicas", &done.faulted),
+    ];
+    let told = troubles.iter().filter(|(_, titles)| !titles.is_empty()).map(|(what, titles)| {
+        let titles = lines(titles.iter().map(|title| format!("{title:?}")));
+        format!("these {what}; see `polyraft cluster status`:{titles}")
+    });
+    match Vec::from_iter(told).join("\n") {
+        told if told.is_empty() => Ok(()),
+        told => Err(CommandError::failed(told)),
     }
 }
 
