@@ -19,6 +19,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use polyraft_core::cluster::ack::Condition;
 use polyraft_core::cluster::cluster_version::WITH_SESSIONS;
+use polyraft_core::cluster::registry::REGISTRY_GROUP;
 use polyraft_core::error::ReadError;
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
 use polyraft_core::status::{GroupEvent, GroupStatus, Health, Role};
@@ -41,6 +42,8 @@ use crate::runtime::mailbox::{ActorKind, Offer, offer};
 const ASK_PAUSE: Duration = Duration::from_millis(10);
 /// A read that has waited this long also watches whether its replica is bypassed. Most never pay for that.
 const PATIENCE: Duration = Duration::from_millis(100);
+/// The time after its start by which a node has read the registry, if the cluster has one.
+const ROUTES_KNOWN_WITHIN: Duration = Duration::from_secs(5);
 /// Longer deadlines are cut to ten years, which clocks can still add.
 const DEADLINE_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
 
@@ -240,10 +243,23 @@ impl GroupRouter {
             next = self.directory.group(self.id).filter(|next| !Arc::ptr_eq(next, &cell));
         }
         let routes = &self.directory.elsewhere;
+        if matches!(health, Health::Faulted(_)) {
+            Box::pin(self.await_route(until)).await;
+        }
         let may_ask = health.is_out() && !routes.is_removed();
         let remote = routes.group(self.id).filter(|_| may_ask).ok_or(health)?;
         self.leaders().of(self.id).inspect(|led| remote.reported(led));
         Ok(Server::Remote(remote))
+    }
+
+    /// A replica may fault at its node's start, before the node has read where the others are.
+    async fn await_route(&self, until: Instant) {
+        let routes = &self.directory.elsewhere;
+        let is_starting = || self.clock.now().since_start() < ROUTES_KNOWN_WITHIN;
+        let may_come = || self.id != REGISTRY_GROUP && routes.revision() == 0 && is_starting();
+        while may_come() && routes.group(self.id).is_none() && Instant::now() < until {
+            sleep(ASK_PAUSE).await;
+        }
     }
 
     /// Answers a query from a state as new as `freshness` says. An entry that is not applied yet is waited for,

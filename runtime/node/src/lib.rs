@@ -170,6 +170,10 @@ pub use polyraft_core::proposals::priority::Priority;
 pub use polyraft_core::proposals::propose_batcher::{BatcherStats, FlushReason};
 pub use polyraft_core::status::{CopyStatus, GroupEvent, GroupStatus, Health, Role};
 pub use polyraft_core::trace::TraceContext;
+#[doc(hidden)]
+pub use polyraft_core::{
+    cluster::placement::is_plain_name, cluster::topic::KIND_BYTES_MAX, error::panic_text,
+};
 pub use polyraft_storage::OpenError;
 pub use polyraft_storage::data_dir::identity::IdentityError as DataIdentityError;
 pub use polyraft_storage::yielding::{yield_core, yield_core_at};

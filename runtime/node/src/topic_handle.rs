@@ -8,11 +8,13 @@
 //! Not here: changes of a topic (`node::topics`).
 
 mod duties;
+mod versions;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use polyraft_core::cluster::registry::{MetadataError, Registry};
+use polyraft_core::cluster::skip::ReplicaError;
 use polyraft_core::cluster::topic::{KEY_PARTITIONS_SETTING, Topic, TopicSpec};
 use tokio::time::sleep;
 
@@ -35,6 +37,7 @@ pub struct TopicHandle {
     /// At least 1.
     key_partitions: u32,
     deadline: Option<Duration>,
+    versions: Arc<versions::Recorded>,
 }
 
 /// Why a [`TopicHandle`] cannot be had, or finds no partition.
@@ -95,6 +98,24 @@ pub enum TopicError {
         /// The partition.
         index: u32,
     },
+    /// A replica has an older state machine than the caller needs. A retry helps once all nodes are upgraded.
+    #[error(
+        "a replica of partition {index} of topic {name:?} has machine version {found}, not {asked}"
+    )]
+    #[non_exhaustive]
+    OlderMachine {
+        /// The topic.
+        name: String,
+        /// The partition.
+        index: u32,
+        /// The lowest version.
+        found: u32,
+        /// The caller's.
+        asked: u32,
+    },
+    /// The version of a replica's machine is unknown, or could not be recorded. A retry is safe.
+    #[error(transparent)]
+    Replica(#[from] ReplicaError),
 }
 
 fn advice(partitions: u32, asked: u32) -> String {
@@ -136,6 +157,7 @@ impl Node {
             kind: spec.kind().into(),
             key_partitions: spec.partition_count(),
             deadline: None,
+            versions: Arc::default(),
         };
         handle.create_if_missing(spec).await?;
         handle.store_key_partitions().await?;

@@ -17,7 +17,10 @@ use std::sync::Arc;
 use axum::Router;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use metrics_exporter_prometheus::{BuildError, PrometheusHandle};
-use polyraft::{GroupSpec, NoMachine, Node, NodeConfig, StateMachine, with_causes};
+use polyraft::{
+    GroupSpec, KIND_BYTES_MAX, NoMachine, Node, NodeConfig, StateMachine, is_plain_name,
+    with_causes,
+};
 
 pub use self::context::Context;
 use self::context::Port;
@@ -123,10 +126,9 @@ impl<S: Settings> Program<S> {
         version: u32,
         factory: impl Fn(&GroupSpec, &Config<S>) -> M + Send + Sync + 'static,
     ) -> Self {
-        let is_plain = kind.bytes().all(|it| it.is_ascii_alphanumeric() || b"._-".contains(&it));
         assert!(
-            is_plain && (1..=32).contains(&kind.len()),
-            "kind {kind:?}: use 1 to 32 ASCII letters, digits, '.', '_' or '-'"
+            is_plain_name(kind, KIND_BYTES_MAX),
+            "kind {kind:?}: use 1 to {KIND_BYTES_MAX} ASCII letters, digits, '.', '_' or '-'"
         );
         self.with_machines(kind, version, factory)
     }

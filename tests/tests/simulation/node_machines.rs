@@ -6,6 +6,7 @@
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::io::Read;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -13,9 +14,10 @@ use std::time::Duration;
 use polyraft::backup::{self, BackupOptions, RestoreOptions};
 use polyraft::{
     ApplyContext, ApplyError, Bytes, GroupId, Health, LogIndex, MetadataError, NoMachine, Node,
-    NodeId, OwnStorage, RegistryRefusal, Response, State, StateMachine, TopicSpec,
+    NodeId, OwnStorage, REGISTRY_GROUP, RegistryRefusal, Response, State, StateMachine, TopicError,
+    TopicSpec,
 };
-use polyraft_actors::control::registry_client;
+use polyraft_actors::control::{machine_calls, registry_client};
 use polyraft_core::cluster::registry::{Command, LayoutCommand, Placement};
 use polyraft_service::cluster::cluster_view::ClusterView;
 use polyraft_tests::harness::memory_node::{
@@ -344,6 +346,10 @@ fn replacing() -> RestoreOptions {
     options
 }
 
+async fn refusal(node: &Node, dir: &Path) -> String {
+    polyraft::with_causes(&node.restore(dir, replacing()).await.expect_err("it is refused"))
+}
+
 #[test]
 fn an_earlier_backup_takes_the_version_back_only_when_all_nodes_have_gone_back() {
     simulate(async {
@@ -388,11 +394,13 @@ fn a_restore_leaves_out_whichever_node_has_gone_back_and_names_a_newer_one_that_
 
             let [second, newer] = [old % 3 + 1, (old + 1) % 3 + 1];
             run(&mut cluster, second, ("bank", 1), 0).await;
+            let refused = refusal(&cluster.node(old).api, dir.path()).await;
+            assert!(refused.contains("it would take no writes: they need 2 nodes"), "{refused}");
             let _down = cluster.crash_node(newer).await;
             sleep(DEADLINE).await;
-            let refused = cluster.node(old).api.restore(dir.path(), replacing()).await.unwrap_err();
-            let refused = polyraft::with_causes(&refused);
-            assert!(refused.contains(&format!("node {newer}")), "{refused}");
+            let refused = refusal(&cluster.node(old).api, dir.path()).await;
+            let named = format!("node {newer} does not run, and no other has");
+            assert!(refused.contains(&named), "{refused}");
             cluster.stop().await;
         });
     }
@@ -432,7 +440,7 @@ fn a_group_on_every_node_is_restored_without_a_node_that_has_gone_back() {
         assert_eq!(node.machine_version(group).await, Ok(2));
         run(&mut cluster, 3, ("", 1), 0).await;
         let restored = node.restore(dir.path(), replacing()).await.unwrap();
-        assert!(restored.warnings.concat().contains("nodes 3 get no replica"), "{restored:?}");
+        assert!(restored.warnings.concat().contains("node 3 gets no replica"), "{restored:?}");
         assert_eq!((hosts(&node, &[group]), restored.copying.len()), ([1, 2].into(), 0));
         run(&mut cluster, 3, ("", 2), 0).await;
         wait_until("its third replica", 10 * DEADLINE, || hosts(&node, &[group]).contains(&3))
@@ -460,6 +468,96 @@ fn a_recovery_from_a_replica_that_has_missed_the_version_keeps_it() {
         drop(node);
         run(&mut cluster, 1, ("bank", 1), 0).await;
         is_too_old(&cluster, 1, group).await;
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_recovery_keeps_a_version_that_only_a_node_without_replicas_has_read() {
+    simulate(async {
+        let mut cluster = start(&[("bank", 2); 4]).await;
+        let caller = cluster.node(4).api.clone();
+        let spec = TopicSpec::new("accounts", "bank").pin(0, [1, 2, 3].map(NodeId::new));
+        let group = caller.ensure_topic(spec).await.unwrap().partition(0).unwrap().id();
+        write(&cluster, 1, "old").await;
+        sleep(DEADLINE).await;
+        let registry = cluster.node(1).status(REGISTRY_GROUP).unwrap().configuration;
+        assert_eq!(registry.voters.len(), 3, "node 4 must not be able to pass the registry on");
+        let behind = cluster.crash_node(1).await;
+        sleep(DEADLINE).await;
+        // As `machine_version` does, once it has heard all replicas.
+        machine_calls::require_version(&cluster.node(4).parts, group, 2).await.unwrap();
+        let _lost = [cluster.crash_node(2).await, cluster.crash_node(3).await];
+        cluster.restart(1, behind);
+        sleep(DEADLINE).await;
+        let survivor = cluster.node(1).api.clone();
+        assert_eq!(survivor.metadata().required_version(group), 0);
+        let plan = survivor.plan_recovery([2, 3].map(NodeId::new), []).await.unwrap();
+        survivor.recover(&plan).await.unwrap();
+        assert_eq!(survivor.read_metadata().await.unwrap().required_version(group), 2);
+        drop((caller, survivor));
+        run(&mut cluster, 1, ("bank", 1), 0).await;
+        is_too_old(&cluster, 1, group).await;
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_handle_keeps_a_version_only_for_the_partition_that_has_recorded_it() {
+    simulate(async {
+        let mut cluster = start(&[("bank", 2); 3]).await;
+        let node = cluster.node(1).api.clone();
+        let handle = node.ensure_topic(TopicSpec::new("accounts", "bank")).await.unwrap();
+        let first = handle.partition_with_version(0, 2).await.unwrap().id();
+        let down = cluster.crash_node(3).await;
+        handle.partition_with_version(0, 2).await.expect("no replica is asked again");
+        cluster.restart(3, down);
+        run(&mut cluster, 3, ("bank", 1), 0).await;
+        is_too_old(&cluster, 3, first).await;
+
+        let topic = node.metadata().topic("accounts").unwrap().clone();
+        node.delete_topic(topic.id(), topic.epoch()).await.unwrap();
+        create(&node, 1).await;
+        sleep(DEADLINE).await;
+        let refused = handle.partition_with_version(0, 2).await.err();
+        assert!(matches!(refused, Some(TopicError::OlderMachine { found: 1, .. })), "{refused:?}");
+        drop((node, handle));
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_repeated_restore_names_the_groups_that_are_faulted() {
+    simulate(async {
+        backup::transfer::block_in_place();
+        let (mut cluster, dir) = (start(&[("bank", 2); 3]).await, tempfile::tempdir().unwrap());
+        let node = cluster.node(1).api.clone();
+        let group = create(&node, 1).await[0];
+        assert_eq!(node.machine_version(group).await, Ok(2));
+        node.backup(dir.path(), BackupOptions::default()).await.unwrap();
+        assert_eq!(node.restore(dir.path(), replacing()).await.unwrap().faulted, [""; 0]);
+        run(&mut cluster, 3, ("bank", 1), 0).await;
+        is_too_old(&cluster, 3, group).await;
+        let again = node.restore(dir.path(), RestoreOptions::default()).await.unwrap();
+        assert_eq!([again.skipped, again.faulted], [["accounts/0"]; 2]);
+        drop(node);
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_node_that_starts_with_too_old_a_machine_serves_its_first_call_by_others() {
+    simulate(async {
+        let mut cluster = start(&[("", 2); 3]).await;
+        let group = cluster.node(1).api.ensure_group("plain").await.unwrap().id();
+        assert_eq!(cluster.node(1).api.machine_version(group).await, Ok(2));
+        sleep(DEADLINE).await;
+        let remains = cluster.crash_node(3).await;
+        cluster.options.service = Arc::new(|_| Some(Box::new(Register { version: 1, mark: 0 })));
+        cluster.restart(3, remains);
+        cluster.node(3).started().await;
+        cluster.node(3).group(group).read("").await.expect("a majority serves");
+        is_too_old(&cluster, 3, group).await;
         cluster.stop().await;
     });
 }

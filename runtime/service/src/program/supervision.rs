@@ -46,8 +46,7 @@ pub(super) async fn contained(
     poll_fn(|context| {
         let polled = catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(context)));
         polled.unwrap_or_else(|panic| {
-            let text = panic.downcast_ref::<String>().map(String::as_str);
-            let text = text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("no message");
+            let text = polyraft::panic_text(&*panic);
             Poll::Ready(Err(format!("{what} has panicked: {text}").into()))
         })
     })
