@@ -169,6 +169,7 @@ pub struct Restored {
     /// Those that serve, but whose other replicas were not done when the wait ended. The cluster goes on with them.
     pub copying: Vec<String>,
     /// Those that were restored, now or earlier, and have a faulted replica. They may serve nothing: see their status.
+    /// The restore stays unfinished meanwhile, so that a repetition keeps new writes.
     pub faulted: Vec<String>,
     /// What an operator must see to, such as a topic that asks for more nodes than there are.
     pub warnings: Vec<String>,

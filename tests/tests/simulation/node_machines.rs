@@ -510,7 +510,10 @@ fn a_handle_keeps_a_version_only_for_the_partition_that_has_recorded_it() {
         let handle = node.ensure_topic(TopicSpec::new("accounts", "bank")).await.unwrap();
         let first = handle.partition_with_version(0, 2).await.unwrap().id();
         let down = cluster.crash_node(3).await;
+        sleep(DEADLINE).await;
         handle.partition_with_version(0, 2).await.expect("no replica is asked again");
+        let new = node.ensure_topic(TopicSpec::new("accounts", "bank")).await.unwrap();
+        new.partition_with_version(0, 2).await.expect("a majority serves");
         cluster.restart(3, down);
         run(&mut cluster, 3, ("bank", 1), 0).await;
         is_too_old(&cluster, 3, first).await;
@@ -521,7 +524,7 @@ fn a_handle_keeps_a_version_only_for_the_partition_that_has_recorded_it() {
         sleep(DEADLINE).await;
         let refused = handle.partition_with_version(0, 2).await.err();
         assert!(matches!(refused, Some(TopicError::OlderMachine { found: 1, .. })), "{refused:?}");
-        drop((node, handle));
+        drop((node, handle, new));
         cluster.stop().await;
     });
 }

@@ -302,7 +302,8 @@ async fn replicated(
             }
         }
     }
-    if copying.is_empty() {
+    // Otherwise the caller repeats it, which must keep the new writes.
+    if copying.is_empty() && faulted.is_empty() {
         report(cluster, Request::Finish, &unfinished).await?;
     }
     Ok((copying, faulted))

@@ -61,7 +61,7 @@ pub(super) async fn look(
     let replaced = restoration.topic().filter(|_| target.holds > Holds::Nothing);
     target.obstacle = (unfit.leaves_none(&registry, &running))
         .or(target.obstacle)
-        .or(replaced.and_then(|topic| unfit.leaves_too_few(topic, &running)))
+        .or(replaced.and_then(|topic| unfit.leaves_too_few(&registry, topic)))
         .or(down.map(|node| format!("node {node} does not run. {ADVICE}")))
         .or(restoration.is_nowhere().then(nowhere));
     target.warning = (unfit.warning(&registry, restoration.kind()))
@@ -117,12 +117,13 @@ impl Unfit {
         })
     }
 
-    /// Why no data is deleted for a partition, if too few members that run have its state machine for a write.
-    fn leaves_too_few(&self, topic: &Topic, running: &BTreeSet<NodeId>) -> Option<String> {
-        let (able, needed) = ((running - &self.nodes).len(), topic.min_in_sync());
-        (able < needed.into() && !running.is_disjoint(&self.nodes)).then(|| {
+    /// Why no data is deleted for a partition, if too few members have its state machine for a write.
+    fn leaves_too_few(&self, registry: &Registry, topic: &Topic) -> Option<String> {
+        let able = registry.joined_members().filter(|node| !self.nodes.contains(node)).count();
+        let needed = topic.min_in_sync();
+        (able < needed.into() && !self.nodes.is_empty()).then(|| {
             format!(
-                "it would take no writes: they need {needed} nodes with a {}, and the cluster runs {able}. Start a newer \
+                "it would take no writes: they need {needed} nodes with a {}, and the cluster has {able}. Start a newer \
                  program on more nodes, or the older one on all",
                 self.machine
             )

@@ -41,7 +41,11 @@ impl Node {
         Ok(lowest)
     }
 
-    async fn require_version(&self, group: GroupId, version: u32) -> Result<(), ReplicaError> {
+    pub(crate) async fn require_version(
+        &self,
+        group: GroupId,
+        version: u32,
+    ) -> Result<(), ReplicaError> {
         if !machine_calls::require_version(self.parts(), group, version).await? {
             tracing::warn!(%group, version, "without cluster version 14, ask for the machines' version again after a restore");
         }

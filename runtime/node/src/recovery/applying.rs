@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use polyraft_actors::control::maintenance::positions::ask_all;
 use polyraft_actors::control::maintenance::{Outcome, Refused, Unavailable, call, retried};
-use polyraft_actors::control::{machine_calls, registry_client};
+use polyraft_actors::control::{checked_change, machine_calls, registry_client};
 use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_core::cluster::registry::{
-    Command, REGISTRY_GROUP, Recovery, Refusal, RegistryError, StoredGroup, codec,
+    Command, REGISTRY_GROUP, Recovery, Refusal, Registry, RegistryError, StoredGroup, codec,
 };
 use polyraft_core::entry::Member;
 use polyraft_core::ids::{GroupId, NodeId, ReplicaId};
@@ -60,7 +60,7 @@ pub(super) async fn apply(node: &Node, plan: &RecoveryPlan) -> Outcome<RecoveryP
     // From here on no log of these groups grows.
     let (facts, left) = left_of(node, plan, &mut verdicts).await?;
     recover_registry(node, &facts, &left).await?;
-    record_versions(node, &left).await?;
+    let registry = record_versions(node, &left).await?;
     let groups = left.groups.iter().filter(|it| it.group != REGISTRY_GROUP.get());
     let steps = groups.filter_map(|GroupRecovery { group, title, fate }| {
         let Fate::Recovered(survivor) = fate else { return None };
@@ -68,7 +68,8 @@ pub(super) async fn apply(node: &Node, plan: &RecoveryPlan) -> Outcome<RecoveryP
         let faulted = Vec::from_iter(
             survivor.deleted_on.iter().map(|id| replicas[&NodeId::new(*id)].replica),
         );
-        let required_version = left.required_versions.get(group).copied().unwrap_or(0);
+        let read = left.required_versions.get(group).copied().unwrap_or(0);
+        let required_version = registry.version_after_recovery(GroupId::new(*group), read);
         let recover = Recover { required_version, ..recover_from(*group, survivor) };
         Some((title.clone(), survivor.node, recover, faulted))
     });
@@ -170,13 +171,14 @@ async fn recover_registry(node: &Node, facts: &Facts, left: &RecoveryPlan) -> Ou
     retried(RETRY_MAX, knows_groups).await
 }
 
-/// Gives the registry back the versions that its survivor had missed.
-async fn record_versions(node: &Node, plan: &RecoveryPlan) -> Outcome<()> {
-    let registry = node.metadata();
-    for (&group, &version) in &plan.required_versions {
+/// Gives the registry back the versions that its survivor had missed. Returns it as it was before.
+async fn record_versions(node: &Node, plan: &RecoveryPlan) -> Outcome<Arc<Registry>> {
+    let current = || async { Ok(checked_change::current(node.parts()).await?) };
+    let registry = retried(RETRY_MAX, current).await?;
+    for (&group, &read) in &plan.required_versions {
         let group = GroupId::new(group);
-        let is_kept = registry.groups().get(&group).is_some_and(|it| !it.is_removed);
-        if is_kept && registry.required_version(group) < version {
+        let version = registry.version_after_recovery(group, read);
+        if registry.required_version(group) < version {
             let record = || async {
                 Ok(machine_calls::require_version(node.parts(), group, version).await?)
             };
@@ -185,7 +187,7 @@ async fn record_versions(node: &Node, plan: &RecoveryPlan) -> Outcome<()> {
             }
         }
     }
-    Ok(())
+    Ok(registry)
 }
 
 fn held(facts: &Facts, group: GroupId) -> Option<StoredGroup> {

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use polyraft_core::cluster::skip::ReplicaError;
 use polyraft_core::ids::GroupId;
 
 use super::{TopicError, TopicHandle};
@@ -24,8 +25,9 @@ impl TopicHandle {
     /// As [`Self::partition`], once all of its replicas have a state machine of at least `version`. Call it before each command that
     /// older machines do not know.
     ///
-    /// Until it has succeeded for a partition, it calls [`Node::machine_version`](crate::Node::machine_version), **which cannot be undone**.
-    /// From then on this handle and its clones answer without waiting, from cluster version 14 on.
+    /// Until the cluster has recorded the version, each call is one of [`Node::machine_version`](crate::Node::machine_version), **which cannot be
+    /// undone**, asks all replicas, and ignores this handle's deadline. From then on, at cluster version 14, the first call for a partition needs its
+    /// quorum and the registry's. Later ones, also of clones, do not wait.
     ///
     /// # Errors
     /// [`TopicError::OlderMachine`], [`TopicError::Replica`], or as for [`Self::partition`].
@@ -52,7 +54,14 @@ impl TopicHandle {
         if kept.min(self.node.metadata().required_version(group)) >= version {
             return Ok(partition);
         }
-        let found = self.node.machine_version(group).await?;
+        let registry = self.node.read_metadata().await.map_err(ReplicaError::from)?;
+        let found = match registry.required_version(group) {
+            // All replicas have answered once, and one may be down now. Only the group's own record may be missing.
+            recorded if recorded >= version => {
+                self.node.require_version(group, recorded).await.map(|()| recorded)?
+            }
+            _ => self.node.machine_version(group).await?,
+        };
         self.versions.lock().insert(index, (group, found));
         if found < version {
             let name = self.name.to_string();

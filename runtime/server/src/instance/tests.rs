@@ -180,6 +180,21 @@ async fn the_probe_of_a_kind_fails_in_an_outage_that_leaves_the_node_ready() {
         retried(|| probe("/readyz/keyspace")).await;
     };
     retried(|| probe("/readyz")).await;
+    // The etcd service may overwrite the groups at their quota at any time.
+    let shows_at_quota = async |group, path: &str, words: &str| {
+        let shows = || async {
+            node.fitness().set_at_quota(&[group]);
+            let page = probe(path).await.map(|it| format!("200 {}", String::from_utf8_lossy(&it)));
+            let text = page.unwrap_or_else(|why| why);
+            text.contains(words).then_some(()).ok_or(text)
+        };
+        retried(shows).await;
+    };
+    retried(|| probe("/readyz/keyspace/writes")).await;
+    assert!(!node.has_registry());
+    let default = node.group("default").unwrap().id();
+    shows_at_quota(default, "/readyz/keyspace/writes", "default: it has reached its quota").await;
+    node.fitness().set_at_quota(&[]);
     let topic = node.create_topic(TopicSpec::new("t", "toy").voters(1)).await.unwrap();
     let has_leader = || async {
         let group = node.partition(&topic, 0).ok_or("no handle")?;
@@ -197,10 +212,9 @@ async fn the_probe_of_a_kind_fails_in_an_outage_that_leaves_the_node_ready() {
     fails("/readyz/toy/writes", "t/0: its leader, node 1, has no listener").await;
     node.fitness().set_obstacle("toy", Obstacle::NoListener, false);
     retried(|| probe("/readyz/toy/writes")).await;
-    node.fitness().set_at_quota(&[node.partition(&topic, 0).unwrap().id()]);
-    fails("/readyz/toy/writes", "t/0: it has reached its quota").await;
-    let reads = String::from_utf8(probe("/readyz/toy").await.unwrap().to_vec()).unwrap();
-    assert_eq!(reads, "ok\ngroups that take no writes: 1; see /readyz/toy/writes\n");
+    let partition = node.partition(&topic, 0).unwrap().id();
+    shows_at_quota(partition, "/readyz/toy/writes", "t/0: it has reached its quota").await;
+    shows_at_quota(partition, "/readyz/toy", "200 ok\ngroups that take no writes: 1;").await;
     fails("/readyz/kafka", "has no listener").await;
     fails("/readyz/kafka-groups", "has no listener").await;
     fails("/readyz/etcd", "the kinds are keyspace, kafka").await;

@@ -6,6 +6,7 @@
 //!
 //! Promise: no probe waits for a group, a disk or a peer.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -13,11 +14,12 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::routing::get;
 use axum::{Extension, Router};
-use polyraft::{GroupId, Impairment, Node, Outage, REGISTRY_GROUP};
+use polyraft::{GroupHandle, GroupId, Impairment, Node, Outage, REGISTRY_GROUP, Registry};
 use polyraft_api::report::readiness_of;
 
 use super::Admin;
 use super::cluster_routes::Answer;
+use crate::cluster::wording;
 use crate::kinds::Kinds;
 
 /// A node whose threads have been silent for this long hangs.
@@ -127,7 +129,7 @@ impl KindState {
     }
 }
 
-/// The registry's groups, as the probe of one kind counts them.
+/// The cluster's groups, as the probe of one kind counts them.
 #[derive(Default)]
 struct KindGroups {
     /// The registry, the groups of other kinds, and those that no other node serves either.
@@ -143,13 +145,20 @@ impl KindGroups {
         // Then it cannot tell what the others serve.
         let is_cut_off = node.fitness().impairments().contains(&Impairment::CutOff);
         groups.ignored.insert(REGISTRY_GROUP);
-        for (&group, record) in registry.groups() {
-            if group == REGISTRY_GROUP || record.is_removed || kinds.of(&record.name) != kind {
+        let is_confirmed = node.fitness().metadata_age().is_some();
+        // An unconfirmed registry gives routes only to partitions.
+        let has_route = |group| {
+            is_confirmed
+                || registry.partition_of(group).is_some()
+                || node.group_by_id(group).is_some()
+        };
+        for (group, name) in names(node, &registry) {
+            if kinds.of(&name) != kind {
                 groups.ignored.insert(group);
                 continue;
             }
             let why = match node.fitness().outage(group) {
-                None if groups.has_readable || node.group(&record.name).is_some() => None,
+                None if has_route(group) => None,
                 None => Some("the registry has not told this node where it is".to_owned()),
                 Some(outage) if outage == Outage::Unknown || outage.allows_reads() => {
                     groups.has_readable = true;
@@ -162,12 +171,23 @@ impl KindGroups {
                 }
             };
             groups.has_readable |= why.is_none();
-            groups.outages.extend(why.map(|why| format!("{}: {why}", registry.title(group))));
+            let title = || wording::partition_title(&registry, group).unwrap_or(name.into_owned());
+            groups.outages.extend(why.map(|why| format!("{}: {why}", title())));
         }
         let lost = registry.lost_partitions().filter(|(topic, _)| topic.kind() == kind);
         groups.outages.extend(lost.map(|(topic, at)| format!("{}/{at}: it is lost", topic.name())));
         groups
     }
+}
+
+/// All groups but the registry. Without a registry, those with a replica here.
+fn names<'r>(node: &Node, registry: &'r Registry) -> Vec<(GroupId, Cow<'r, str>)> {
+    if !node.has_registry() {
+        let name = |group: &GroupHandle| (group.id(), group.status().name.to_string().into());
+        return node.groups().iter().map(name).collect();
+    }
+    let kept = registry.groups().iter().filter(|(id, it)| **id != REGISTRY_GROUP && !it.is_removed);
+    kept.map(|(id, record)| (*id, record.name.as_str().into())).collect()
 }
 
 #[cfg(test)]

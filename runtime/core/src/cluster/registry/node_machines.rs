@@ -60,6 +60,14 @@ impl Registry {
         kept.max(restoration.layout.required_version)
     }
 
+    /// The version that a group requires once it is recovered, if a node has `read` this one earlier. It too is no higher than any that runs.
+    #[doc(hidden)]
+    pub fn version_after_recovery(&self, group: GroupId, read: u32) -> u32 {
+        let Some(record) = self.groups.get(&group).filter(|it| !it.is_removed) else { return 0 };
+        let highest = self.highest_announced(PartitionName::kind_of(&record.name));
+        self.required_version(group).max(highest.map_or(read, |it| it.min(read)))
+    }
+
     /// Forgets a version of the kind of the group with this name, if all members have gone back from it.
     pub(super) fn lower_kind_version(&mut self, name: &str) {
         let kind = PartitionName::kind_of(name);

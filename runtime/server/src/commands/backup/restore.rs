@@ -189,7 +189,10 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), CommandError> {
 fn check_replicas(done: &Restored) -> Result<(), CommandError> {
     let troubles = [
         ("may not have all replicas yet", &done.copying),
-        ("have faulted replicas", &done.faulted),
+        (
+            "have faulted replicas: mend those and repeat this, or use --replace --anew --group",
+            &done.faulted,
+        ),
     ];
     let told = troubles.iter().filter(|(_, titles)| !titles.is_empty()).map(|(what, titles)| {
         let titles = lines(titles.iter().map(|title| format!("{title:?}")));
