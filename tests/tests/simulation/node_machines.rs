@@ -475,24 +475,26 @@ fn a_recovery_from_a_replica_that_has_missed_the_version_keeps_it() {
 #[test]
 fn a_recovery_keeps_a_version_that_only_a_node_without_replicas_has_read() {
     simulate(async {
-        let mut cluster = start(&[("bank", 2); 4]).await;
-        let caller = cluster.node(4).api.clone();
+        // The registry is on seven of them.
+        let mut cluster = start(&[("bank", 2); 8]).await;
+        let caller = cluster.node(8).api.clone();
         let spec = TopicSpec::new("accounts", "bank").pin(0, [1, 2, 3].map(NodeId::new));
         let group = caller.ensure_topic(spec).await.unwrap().partition(0).unwrap().id();
         write(&cluster, 1, "old").await;
-        sleep(DEADLINE).await;
-        let registry = cluster.node(1).status(REGISTRY_GROUP).unwrap().configuration;
-        assert_eq!(registry.voters.len(), 3, "node 4 must not be able to pass the registry on");
+        assert_eq!(hosts(&caller, &[REGISTRY_GROUP]), (1..=7).collect());
         let behind = cluster.crash_node(1).await;
         sleep(DEADLINE).await;
         // As `machine_version` does, once it has heard all replicas.
-        machine_calls::require_version(&cluster.node(4).parts, group, 2).await.unwrap();
-        let _lost = [cluster.crash_node(2).await, cluster.crash_node(3).await];
+        machine_calls::require_version(&cluster.node(8).parts, group, 2).await.unwrap();
+        let mut lost = Vec::new();
+        for id in 2..=7 {
+            lost.push(cluster.crash_node(id).await);
+        }
         cluster.restart(1, behind);
         sleep(DEADLINE).await;
         let survivor = cluster.node(1).api.clone();
         assert_eq!(survivor.metadata().required_version(group), 0);
-        let plan = survivor.plan_recovery([2, 3].map(NodeId::new), []).await.unwrap();
+        let plan = survivor.plan_recovery((2..=7).map(NodeId::new), []).await.unwrap();
         survivor.recover(&plan).await.unwrap();
         assert_eq!(survivor.read_metadata().await.unwrap().required_version(group), 2);
         drop((caller, survivor));

@@ -324,7 +324,10 @@ impl<W, R> Replica<W, R> {
             RaftKind::AppendResponse if !message.reject => {
                 self.windows.acknowledging(raft, follower.get(), message.index.get());
             }
-            RaftKind::HeartbeatResponse => self.windows.heartbeat_answered(raft, follower.get()),
+            RaftKind::HeartbeatResponse => {
+                self.windows.heartbeat_answered(raft, follower.get());
+                self.repeat_transfer(follower);
+            }
             _ => {}
         }
     }

@@ -14,6 +14,7 @@ use raft::eraftpb::Entry;
 
 use super::Replica;
 use crate::ids::ReplicaId;
+use crate::mutation::Mutation;
 use crate::raft::corrections;
 use crate::raft::election_timer::EarlyCampaign;
 
@@ -112,6 +113,18 @@ impl<W, R> Replica<W, R> {
         let is_idle = raft.state == StateRole::Leader && raft.lead_transferee.is_none();
         if let Some(successor) = successor.filter(|_| is_idle) {
             self.raft.transfer_leader(successor.get());
+        }
+    }
+
+    /// `follower` has answered a heartbeat. raft-rs tells a successor once to campaign, and that one ignores it while it has a change
+    /// of members to apply. The group would then take no proposals for an election timeout.
+    pub(super) fn repeat_transfer(&mut self, follower: ReplicaId) {
+        let (raft, id) = (&mut self.raft.raft, follower.get());
+        if raft.lead_transferee == Some(id)
+            && raft.prs().get(id).is_some_and(|it| it.matched == raft.raft_log.last_index())
+            && !Mutation::TransferNotRepeated.is_on()
+        {
+            raft.send_timeout_now(id);
         }
     }
 

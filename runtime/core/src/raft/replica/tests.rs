@@ -647,12 +647,13 @@ fn a_caught_up_successor_is_told_to_campaign_at_once() {
 }
 
 #[test]
-fn only_a_caught_up_successor_is_told_again_with_each_heartbeat() {
-    for (successor, repetitions) in [(2, 2), (3, 0)] {
+fn only_a_caught_up_successor_is_told_again_when_it_answers_a_heartbeat() {
+    for (successor, answering, repetitions) in [(2, 2, 1), (2, 3, 0), (3, 3, 0)] {
         let mut leader = leader();
         leader.transfer_leader(NodeId::new(successor));
         take(&mut leader);
         (0..5).for_each(|_| leader.on_tick());
+        step(&mut leader, answering, message(RaftKind::HeartbeatResponse, 1));
         let sent = take(&mut leader);
         let told = sent.iter().filter(|it| it.contains("TimeoutNow")).count();
         assert_eq!(told, repetitions, "{sent:?}");

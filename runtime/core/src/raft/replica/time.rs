@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! message ─elapsed→ raft-rs ─began anew?→ Waits      a leader was heard, a vote given, a leadership transfer begun
-//! on_tick ─→ a leader: heartbeats, repeats or aborts a transfer, steps down
+//! on_tick ─→ a leader: heartbeats, aborts a transfer, steps down
 //!            another:  campaigns;   both: reads are asked again, a disk that is stalled is noticed
 //! ```
 //!
@@ -16,7 +16,6 @@
 use raft::StateRole;
 
 use super::Replica;
-use crate::mutation::Mutation;
 use crate::raft::corrections;
 use crate::raft::election_timer::EarlyCampaign;
 use crate::time::Moment;
@@ -164,20 +163,6 @@ impl<W, R> Replica<W, R> {
             waits.pinged = waits.judged;
             self.quiesce_if_settled();
             self.raft.raft.ping();
-            self.repeat_transfer();
-        }
-    }
-
-    /// raft-rs tells a successor once to campaign. That one ignores it while it has a change of members to apply, as is common
-    /// during a move, and the group would take no proposals for an election timeout.
-    fn repeat_transfer(&mut self) {
-        let raft = &mut self.raft.raft;
-        let last = raft.raft_log.last_index();
-        let has_all = |id: &u64| raft.prs().get(*id).is_some_and(|it| it.matched == last);
-        if let Some(successor) = raft.lead_transferee.filter(has_all)
-            && !Mutation::TransferNotRepeated.is_on()
-        {
-            raft.send_timeout_now(successor);
         }
     }
 

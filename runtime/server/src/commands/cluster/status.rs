@@ -142,7 +142,7 @@ node 1 of cluster \"dev\", 1 groups, 4 KiB on disk
   peer 2 at 127.0.0.1:2480: not connected: refused
 
 keyspace  role      term  leader  commit  applied  health
-default   follower     3    none       9        8  healthy
+default   follower     3    none       9        8  no leader
 ";
         assert_eq!(table(&report), expected);
         let waiting = NodeReport { waits_for: vec!["node 1 has data".into()], ..report.clone() };
