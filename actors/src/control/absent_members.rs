@@ -22,7 +22,7 @@ use crate::node::node_parts::NodeParts;
 /// For one pass of the reconciler.
 pub(super) struct AbsentMembers<'a> {
     parts: &'a NodeParts,
-    /// Of the peers that bypass some replicas; `None` if one has not answered.
+    /// Of the peers that were asked; `None` if one has not answered.
     inventories: BTreeMap<NodeId, Option<Inventory>>,
 }
 
@@ -31,7 +31,7 @@ impl<'a> AbsentMembers<'a> {
         Self { parts, inventories: BTreeMap::new() }
     }
 
-    /// Marks those of the group with this `status` as inactive, and drops the learners on nodes that are down.
+    /// Marks those of the group with this `status` as inactive, and drops the learners that it should not wait for.
     pub async fn mark(&mut self, status: &GroupStatus, led: &mut BTreeMap<ReplicaId, Progress>) {
         for (&replica, progress) in led.iter_mut().filter(|(_, it)| it.is_active) {
             let member = status.configuration.node_of(replica).map(|node| Member { replica, node });
@@ -47,6 +47,25 @@ impl<'a> AbsentMembers<'a> {
             configuration.node_of(replica).is_some_and(|node| is_connected(self.parts, node))
         };
         led.retain(|id, progress| progress.is_active || configuration.is_voter(*id) || runs(*id));
+        if configuration.voters.len() == 1 && led.values().filter(|it| it.is_active).count() == 2 {
+            self.drop_out_of_service(status, led).await;
+        }
+    }
+
+    /// A single voter waits for two learners at once. One that is silent may still get its snapshot, or be faulted for good.
+    async fn drop_out_of_service(
+        &mut self,
+        status: &GroupStatus,
+        led: &mut BTreeMap<ReplicaId, Progress>,
+    ) {
+        for &member in &status.configuration.members {
+            if led.get(&member.replica).is_some_and(|it| !it.is_active)
+                && !status.configuration.is_voter(member.replica)
+                && (!self.is_sound(member.node) || self.is_out(status, member).await)
+            {
+                led.remove(&member.replica);
+            }
+        }
     }
 
     fn is_sound(&self, node: NodeId) -> bool {
@@ -63,12 +82,8 @@ impl<'a> AbsentMembers<'a> {
     }
 
     /// A replica on a full disk is left to the leader's test of the next voters: it may serve again once it is needed.
-    async fn is_bypassed(
-        &mut self,
-        status: &GroupStatus,
-        Member { replica, node }: Member,
-    ) -> bool {
-        let parts = self.parts;
+    async fn is_bypassed(&mut self, status: &GroupStatus, member: Member) -> bool {
+        let (parts, node) = (self.parts, member.node);
         let may_be_stuck = {
             let conditions = parts.directory.fitness.conditions();
             !conditions.keeps_up(node)
@@ -81,10 +96,15 @@ impl<'a> AbsentMembers<'a> {
         if node == parts.node || !may_be_stuck || Mutation::HalfWorkingMembersCounted.is_on() {
             return false;
         }
+        self.is_out(status, member).await
+    }
+
+    /// Whether the member's node says that it has this replica, and that it does not serve.
+    async fn is_out(&mut self, status: &GroupStatus, Member { replica, node }: Member) -> bool {
         let inventory = match self.inventories.entry(node) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => {
-                new.insert(survey::inventory_of(parts, node, survey::ANSWER_MAX).await)
+                new.insert(survey::inventory_of(self.parts, node, survey::ANSWER_MAX).await)
             }
         };
         // Without an answer it may be any of them.

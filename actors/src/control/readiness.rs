@@ -42,7 +42,8 @@ pub fn unready(parts: &NodeParts) -> Vec<String> {
 }
 
 fn is_served_elsewhere(parts: &NodeParts, kind: &str) -> bool {
-    parts.peers().into_iter().any(|peer| {
+    let unfit = parts.registry_view().newest().unwrap_or_default().nodes_without(kind);
+    parts.peers().into_iter().filter(|peer| !unfit.contains(peer)).any(|peer| {
         parts.directory.beats.uptime(peer) >= SERVICES_REPORT_WITHIN
             && parts.directory.fitness.conditions().could_lead(peer, kind)
     })

@@ -212,7 +212,29 @@ fn new_partitions_and_moves_leave_out_a_node_without_the_kind() {
             let refused = node.create_topic(TopicSpec::new("more", kind)).await.unwrap_err();
             assert!(matches!(refused, MetadataError::NoMachine { .. }), "{refused}");
         }
-        assert!(cluster.nodes.iter().all(|it| it.api.unready().is_empty()));
+        (1..=3).for_each(|id| cluster.node(id).api.fitness().set_refusal("bank", Some("no topic")));
+        sleep(DEADLINE).await;
+        let are_ready = cluster.nodes.iter().all(|it| it.api.unready().is_empty());
+        assert!(are_ready, "node 4 does no better for a kind that it lacks");
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_service_is_ready_beside_a_registry_without_a_quorum() {
+    simulate(async {
+        let mut cluster = start(&[[("bank", 1); 3], [("other", 1); 3]].concat()).await;
+        let node = cluster.node(1).api.clone();
+        create(&node, 3).await;
+        write(&cluster, 1, "old").await;
+        for id in 4..=6 {
+            cluster.crash_node(id).await;
+        }
+        sleep(DEADLINE).await;
+        write(&cluster, 1, "old").await;
+        assert_eq!(node.unready(), ["the registry: no leader"]);
+        assert_eq!(node.fitness().unready_except(&[REGISTRY_GROUP].into()), [""; 0]);
+        drop(node);
         cluster.stop().await;
     });
 }
@@ -545,6 +567,30 @@ fn a_repeated_restore_names_the_groups_that_are_faulted() {
         is_too_old(&cluster, 3, group).await;
         let again = node.restore(dir.path(), RestoreOptions::default()).await.unwrap();
         assert_eq!([again.skipped, again.faulted], [["accounts/0"]; 2]);
+        drop(node);
+        cluster.stop().await;
+    });
+}
+
+/// Node 3's machine is older than it announces, as after a rollback that the restore has not seen yet.
+#[test]
+fn a_restored_group_takes_writes_although_its_third_replica_is_faulted() {
+    simulate(async {
+        backup::transfer::block_in_place();
+        let (mut cluster, dir) = (start(&[("bank", 2); 3]).await, tempfile::tempdir().unwrap());
+        let node = cluster.node(1).api.clone();
+        let group = create(&node, 1).await[0];
+        assert_eq!(node.machine_version(group).await, Ok(2));
+        node.set_preferred_leader(group, Some(NodeId::new(1))).await.unwrap();
+        node.backup(dir.path(), BackupOptions::default()).await.unwrap();
+        let remains = cluster.crash_node(3).await;
+        cluster.options.service = Arc::new(|_| Some(Box::new(Register { version: 1, mark: 0 })));
+        cluster.restart(3, remains);
+        is_too_old(&cluster, 3, group).await;
+        let restored = node.restore(dir.path(), replacing()).await.unwrap();
+        assert_eq!([restored.copying, restored.faulted].concat(), ["accounts/0"]);
+        write(&cluster, 1, "new").await;
+        is_too_old(&cluster, 3, group).await;
         drop(node);
         cluster.stop().await;
     });

@@ -54,7 +54,8 @@ pub struct LocalReplica {
     pub replica: ReplicaId,
     /// The configuration that is in force here.
     pub configuration: Arc<Configuration>,
-    /// The members' progress, its own included, if it leads. Silent learners on nodes without a connection are left out.
+    /// The members' progress, its own included, if it leads. Silent learners are left out if their nodes have no connection, or if they
+    /// are out of service beside a single voter.
     pub led: Option<BTreeMap<ReplicaId, Progress>>,
     /// Whether it was taken out of service because its data is damaged.
     pub is_damaged: bool,

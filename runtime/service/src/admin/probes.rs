@@ -142,41 +142,57 @@ struct KindGroups {
 impl KindGroups {
     fn of(node: &Node, kinds: &Kinds, kind: &str) -> Self {
         let (registry, mut groups) = (node.metadata(), Self::default());
-        // Then it cannot tell what the others serve.
-        let is_cut_off = node.fitness().impairments().contains(&Impairment::CutOff);
         groups.ignored.insert(REGISTRY_GROUP);
-        let is_confirmed = node.fitness().metadata_age().is_some();
-        // An unconfirmed registry gives routes only to partitions.
-        let has_route = |group| {
-            is_confirmed
-                || registry.partition_of(group).is_some()
-                || node.group_by_id(group).is_some()
-        };
+        let is_cut_off = node.fitness().impairments().contains(&Impairment::CutOff);
+        let (mut count, mut in_doubt) = (0, Vec::new());
         for (group, name) in names(node, &registry) {
             if kinds.of(&name) != kind {
                 groups.ignored.insert(group);
                 continue;
             }
-            let why = match node.fitness().outage(group) {
-                None if has_route(group) => None,
-                None => Some("the registry has not told this node where it is".to_owned()),
-                Some(outage) if outage == Outage::Unknown || outage.allows_reads() => {
-                    groups.has_readable = true;
-                    Some(outage.to_string())
-                }
-                Some(outage) => {
-                    groups.ignored.extend((!is_cut_off).then_some(group));
-                    let restore = registry.restored_from(group).1;
-                    Some(restore.map_or(outage.to_string(), |_| "its restore is unfinished".into()))
-                }
-            };
-            groups.has_readable |= why.is_none();
+            let outage = node.fitness().outage(group);
+            let is_unknown = outage == Some(Outage::Unknown);
+            match &outage {
+                Some(it) if is_unknown || is_cut_off && it.lacks_leader() => in_doubt.push(group),
+                Some(it) if !it.allows_reads() => groups.ignored.extend([group]),
+                _ => {}
+            }
+            let may_be_read = is_unknown || outage.as_ref().is_some_and(Outage::allows_reads);
+            let why = why_no_writes(node, &registry, group, outage);
+            groups.has_readable |= may_be_read || why.is_none();
             let title = || wording::partition_title(&registry, group).unwrap_or(name.into_owned());
             groups.outages.extend(why.map(|why| format!("{}: {why}", title())));
+            count += 1;
+        }
+        // Others may serve them. But a few that nobody serves must not fail every node.
+        if 2 * in_doubt.len() <= count {
+            groups.ignored.extend(in_doubt);
         }
         let lost = registry.lost_partitions().filter(|(topic, _)| topic.kind() == kind);
         groups.outages.extend(lost.map(|(topic, at)| format!("{}/{at}: it is lost", topic.name())));
         groups
+    }
+}
+
+fn why_no_writes(
+    node: &Node,
+    registry: &Registry,
+    group: GroupId,
+    outage: Option<Outage>,
+) -> Option<String> {
+    // An unconfirmed registry gives routes only to partitions.
+    let has_route = || {
+        node.fitness().metadata_age().is_some()
+            || registry.partition_of(group).is_some()
+            || node.group_by_id(group).is_some()
+    };
+    match outage {
+        None if has_route() => None,
+        None => Some("the registry has not told this node where it is".to_owned()),
+        Some(outage) if outage.lacks_leader() && registry.restored_from(group).1.is_some() => {
+            Some("its restore is unfinished".to_owned())
+        }
+        Some(outage) => Some(outage.to_string()),
     }
 }
 

@@ -105,7 +105,8 @@ async fn apply(remote: &Remote, path: &Path, yes: bool) -> Result<(), CommandErr
     match lines(faulted.map(|it| format!("{:?}", it.title))) {
         names if names.is_empty() => Ok(()),
         names => Err(CommandError::failed(format!(
-            "these stay down, and their nodes unready; restore them with --replace, or remove them:{names}"
+            "these stay down, and their nodes unready. If a restart mends their faults, as with a newer program, do that and \
+             recover again. Otherwise restore them with --replace, or remove them:{names}"
         ))),
     }
 }

@@ -190,7 +190,7 @@ fn check_replicas(done: &Restored) -> Result<(), CommandError> {
     let troubles = [
         ("may not have all replicas yet", &done.copying),
         (
-            "have faulted replicas: mend those and repeat this, or use --replace --anew --group",
+            "have faulted replicas: mend those and repeat this, or delete their new writes by --replace --anew --group",
             &done.faulted,
         ),
     ];
