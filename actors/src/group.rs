@@ -282,7 +282,11 @@ impl Group {
         self.forget_replaced_leader(status.leader);
         self.elections.observe(now, &status, &output.events).record();
         self.reads_waiting.set(self.replica.reads_waiting() as u64);
+        let had_left = self.ports.cell.has_left();
         self.ports.cell.publish(status, &self.ports.desk.progress);
+        if !had_left && self.ports.cell.has_left() {
+            self.ports.directory.fitness.note_departure();
+        }
         // After the status, which a subscriber reads next.
         self.raise(output.events);
         if self.has_news() {

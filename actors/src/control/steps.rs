@@ -35,6 +35,8 @@ const ELECTING_MAX: usize = 384;
 const CREATING_MAX: Duration = Duration::from_secs(2);
 /// How long one pass waits for a deletion: a machine may take long to destroy its storage.
 const DELETING_MAX: Duration = Duration::from_secs(1);
+/// How long one pass waits for busy groups to apply what they had committed.
+const APPLYING_MAX: Duration = Duration::from_secs(1);
 /// How long connected peers get to tell of a group first.
 const PEERS_MAX: Duration = Duration::from_secs(10);
 
@@ -79,8 +81,10 @@ pub(super) async fn carry_out(parts: &Arc<NodeParts>, steps: Vec<Step>) -> bool 
         parts.directory.tell(group, TransferLeader { to });
     }
     create_paced(parts, creations).await;
+    let until = Instant::now() + APPLYING_MAX;
     let settled = in_batches(parts, settled, |parts, (group, seen, generation)| async move {
-        is_in_force(&parts, group, seen).await.then_some(Command::Settle { group, generation })
+        let is_in_force = is_in_force(&parts, group, seen, until).await;
+        is_in_force.then_some(Command::Settle { group, generation })
     });
     commands.extend(settled.await.into_iter().flatten());
     repair::request(parts, damaged);
@@ -184,13 +188,17 @@ fn waits_for_peers(parts: &NodeParts, registry: &Registry) -> bool {
 }
 
 /// Whether the configuration that this node saw is still the group's latest: a leader that was deposed does not
-/// know.
-async fn is_in_force(parts: &NodeParts, group: GroupId, seen: LogIndex) -> bool {
+/// know. A busy group has always committed more than it has applied, and gets time `until` then.
+async fn is_in_force(parts: &NodeParts, group: GroupId, seen: LogIndex, until: Instant) -> bool {
     let Some(cell) = parts.directory.group(group) else { return false };
     let confirmed = registry_client::ask(&cell, |reply| ConfirmIndex { reply }).await;
     let index = confirmed.and_then(|bytes| Some(u64::from_be_bytes(bytes[..].try_into().ok()?)));
+    let Some(index) = index.map(LogIndex::new) else { return false };
+    while cell.status().applied < index && Instant::now() < until {
+        sleep(parts.settings.tick).await;
+    }
     let status = cell.status();
-    index.is_some_and(|index| status.applied.get() >= index && status.configuration.index == seen)
+    status.applied >= index && status.configuration.index == seen
 }
 
 async fn delete(parts: Arc<NodeParts>, (group, replica): (GroupId, ReplicaId)) {

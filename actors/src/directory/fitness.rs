@@ -46,7 +46,7 @@ pub struct FitnessTable {
     pub(crate) has_slow_votes: AtomicBool,
     /// A bit for each peer that was missing then. Peers may share one.
     missing_bits: AtomicU64,
-    /// Told again and again while any node bypasses a replica, or misses a peer.
+    /// Told again and again while any node bypasses a replica, or misses a peer. Also when a replica here has left its group.
     bypasses: Notify,
 }
 
@@ -165,13 +165,19 @@ impl FitnessTable {
         }
     }
 
-    /// Returns once a replica may be left behind on some node, and `concerns` holds.
+    /// A replica here is no member of its group any more, and so gets no entries.
+    pub(crate) fn note_departure(&self) {
+        self.bypasses.notify_waiters();
+    }
+
+    /// Returns once `concerns` holds. That is checked now, and whenever a replica may be left behind on some node.
     pub(crate) async fn until_bypass(&self, concerns: impl Fn() -> bool) {
         loop {
-            self.bypasses.notified().await;
+            let told = self.bypasses.notified();
             if concerns() {
                 return;
             }
+            told.await;
         }
     }
 

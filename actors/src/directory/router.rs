@@ -409,8 +409,8 @@ impl GroupRouter {
             Offer::Dropped => return Err(ReadError::Overloaded { group, what: "a mailbox" }),
             Offer::Closed => return Err(ReadError::Stopped { group }),
         }
-        let is_bypassed = || self.cell().is_some_and(|cell| cell.is_bypassed());
-        match self.unless_bypassed(answer, wait.until, is_bypassed).await {
+        let is_left_out = || self.cell().is_some_and(|cell| cell.is_bypassed() || cell.has_left());
+        match self.unless_bypassed(answer, wait.until, is_left_out).await {
             Ok(Some(Ok(answer))) => answer,
             Ok(_) => Err(ReadError::Stopped { group }),
             Err(_) => Err(ReadError::TimedOut { group, deadline }),

@@ -19,17 +19,24 @@ use tokio::time::{Instant, sleep};
 
 use crate::half_working::{DEADLINE, NAME, handle, start_with_group};
 
-const SEEDS: u64 = 8;
+const SEEDS: u64 = 24;
 const TICK: Duration = Duration::from_millis(50);
 const ELECTION_TICKS: u32 = 60;
 
-/// Writes until `is_over`, and returns the longest call.
-async fn write(group: GroupHandle, node: u64, is_over: Arc<AtomicBool>) -> Duration {
+/// Writes, or reads, until `is_over`. Returns the longest call.
+async fn call(
+    group: GroupHandle,
+    (node, reads): (u64, bool),
+    is_over: Arc<AtomicBool>,
+) -> Duration {
     let (mut longest, mut number) = (Duration::ZERO, node << 32);
     while !is_over.load(Relaxed) {
         let began = Instant::now();
-        let outcome = group.propose(command(number)).await;
-        assert!(outcome.is_ok(), "through node {node}: {outcome:?}");
+        let failure = match reads {
+            true => group.read("").await.err().map(|it| it.to_string()),
+            false => group.propose(command(number)).await.err().map(|it| it.to_string()),
+        };
+        assert_eq!(failure, None, "through node {node}");
         (longest, number) = (longest.max(began.elapsed()), number + 1);
         sleep(TICK).await;
     }
@@ -47,8 +54,9 @@ async fn longest_call_during_moves(seed: u64) -> Duration {
         }
     }
     let (api, is_over) = (&cluster.node(2).api, Arc::<AtomicBool>::default());
-    let start = |node| tokio::spawn(write(handle(&cluster, node), node, is_over.clone()));
-    let writers = [1, 2, 3, 4, 5].map(start);
+    let start = |(node, reads)| call(handle(&cluster, node), (node, reads), is_over.clone());
+    let callers = (1..=5).flat_map(|node| [(node, false), (node, true)]);
+    let callers = Vec::from_iter(callers.map(start).map(tokio::spawn));
     for nodes in [&[3, 4, 5][..], &[1, 2], &[5], &[1, 2, 3]] {
         api.move_group(group, nodes.iter().copied().map(NodeId::new)).await.expect("all nodes run");
         api.read_metadata().await.expect("all nodes run");
@@ -56,8 +64,8 @@ async fn longest_call_during_moves(seed: u64) -> Duration {
     }
     is_over.store(true, Relaxed);
     let mut longest = Duration::ZERO;
-    for writer in writers {
-        longest = longest.max(writer.await.expect("no call has failed"));
+    for caller in callers {
+        longest = longest.max(caller.await.expect("no call has failed"));
     }
     cluster.stop().await;
     longest
@@ -71,7 +79,7 @@ fn a_move_keeps_no_call_waiting_for_an_election_timeout() {
         println!("seed {seed}: the longest call took {longest:?}");
         longest >= ELECTION_TICKS * TICK
     };
-    assert_eq!((1..=seeds).find(stalls), None);
+    assert_eq!(Vec::from_iter((1..=seeds).filter(stalls)), [0; 0]);
     Mutation::set(Some(Mutation::TransferNotRepeated));
     assert!((1..=seeds).any(|seed| stalls(&seed)), "no seed has a successor that is late");
 }

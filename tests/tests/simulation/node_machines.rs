@@ -225,7 +225,7 @@ fn a_service_is_ready_beside_a_registry_without_a_quorum() {
     simulate(async {
         let mut cluster = start(&[[("bank", 1); 3], [("other", 1); 3]].concat()).await;
         let node = cluster.node(1).api.clone();
-        create(&node, 3).await;
+        create(&node, 1).await;
         write(&cluster, 1, "old").await;
         for id in 4..=6 {
             cluster.crash_node(id).await;

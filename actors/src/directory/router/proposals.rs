@@ -404,11 +404,12 @@ impl GroupRouter {
     }
 
     /// Until when a call waits again. A former leader keeps the calls whose entries are committed until it has applied them, and a
-    /// bypassed replica may never do so.
+    /// replica that is bypassed, or has left its group, may never do so.
     fn next_wait(&self, wait: Wait) -> Result<Instant, ProposeError> {
         let (group, now, end) = (self.id, Instant::now(), wait.until + ANSWER_GRACE);
         let is_stuck = |cell: Arc<GroupCell>| {
-            cell.is_bypassed() && cell.with_status(|it| it.role != Role::Leader)
+            (cell.is_bypassed() || cell.has_left())
+                && cell.with_status(|it| it.role != Role::Leader)
         };
         if now >= end {
             Err(ProposeError::TimedOut { group, deadline: wait.deadline })
