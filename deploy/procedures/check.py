@@ -100,6 +100,7 @@ PROSE = {
     "Sizing for Kafka",
     "Choosing disks",
     "Full disks",
+    "Network",
     "Large clusters",
     "Releases",
     "The cluster version",

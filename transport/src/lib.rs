@@ -33,6 +33,7 @@ pub use credential_file::{CredentialError, CredentialKind, certificates_in, key_
 pub use memory::{MemoryNetwork, MemoryTransport};
 pub use node_uri::{ClusterName, NodeUri, NodeUriError};
 pub use quic::{
-    CertificateFault, ConfigError, Identity, IdentityError, IdentityFiles, IdentityPart, Mtu,
-    QuicConfig, QuicTransport, Refusal, SUPPORTED_WIRE_VERSIONS, StartError, WireVersion,
+    CertificateFault, ConfigError, DATAGRAM_BYTES, Identity, IdentityError, IdentityFiles,
+    IdentityPart, Mtu, QuicConfig, QuicTransport, Refusal, SUPPORTED_WIRE_VERSIONS, StartError,
+    WireVersion,
 };

@@ -12,6 +12,7 @@
 
 pub(crate) mod batching;
 pub(crate) mod cluster;
+mod datagrams;
 pub(crate) mod error;
 pub(crate) mod file;
 pub(crate) mod limits;
@@ -68,6 +69,7 @@ pub struct NodeConfig {
     limits: LimitsConfig,
     memory_bytes: Option<u64>,
     control_group_bytes: Option<u64>,
+    datagram_bytes_max: Option<u16>,
     storage: StorageConfig,
     threads: ThreadsConfig,
     labels: NodeLabels,
@@ -362,6 +364,7 @@ pub struct NodeConfigBuilder {
     pub(crate) compression: CompressionConfig,
     pub(crate) limits: LimitsConfig,
     pub(crate) memory_bytes: Option<u64>,
+    pub(crate) datagram_bytes_max: Option<u16>,
     pub(crate) storage: StorageConfig,
     pub(crate) threads: ThreadsConfig,
     pub(crate) labels: NodeLabels,
@@ -604,6 +607,7 @@ impl NodeConfigBuilder {
         self.batching.check(findings);
         self.limits.check(findings);
         memory::check(self.memory_bytes, findings);
+        datagrams::check(self.datagram_bytes_max, findings);
         self.storage.check(&self.limits, findings);
         self.threads.check(findings);
         placement::check_labels(&self.labels, findings);
@@ -646,6 +650,7 @@ impl NodeConfigBuilder {
             limits: self.limits,
             memory_bytes: self.memory_bytes,
             control_group_bytes: memory::control_group_bytes(),
+            datagram_bytes_max: self.datagram_bytes_max,
             storage: self.storage,
             threads: self.threads,
             labels: self.labels,

@@ -1,6 +1,7 @@
 //! Settings of the QUIC adapter, checked once when it starts.
 
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use quinn::{
     AckFrequencyConfig, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt,
 };
 
+use super::congestion::Congestion;
 use super::establish::STREAMS;
 use super::identity::Identity;
 use super::wire_version::{SUPPORTED_WIRE_VERSIONS, WireVersion};
@@ -21,9 +23,13 @@ use crate::node_uri::ClusterName;
 const LANE_WINDOW_BYTES: u32 = 4 << 20;
 /// What a connection may have in flight. Several lanes' worth, or one blocked lane stalls the rest.
 const CONNECTION_WINDOW_BYTES: u32 = 4 * LANE_WINDOW_BYTES;
-/// Largest datagram looked for in jumbo mode; 12,000 and more were seen to hang.
-const JUMBO_MTU_BYTES: u16 = 6_000;
-const JUMBO_UDP_PAYLOAD_BYTES: u16 = 6_400;
+/// The sizes at which the search for the largest datagram may end. QUIC demands the lowest of every path. quinn gives the kernel up
+/// to ten datagrams as one, which must stay below 64 KiB.
+pub const DATAGRAM_BYTES: RangeInclusive<u16> = 1_200..=6_500;
+/// What Ethernet carries with IPv6, and what any release takes from its peers.
+const STANDARD_DATAGRAM_BYTES: u16 = 1_452;
+/// How long a link keeps the smallest datagrams after it has lost larger ones. A burst of losses looks the same.
+const SEARCH_AGAIN_AFTER: Duration = Duration::from_secs(10);
 /// Packets that one acknowledgement covers, and how long it waits for them. QUIC's default is two, and a packet that only
 /// acknowledges costs both nodes as much as one with messages.
 const ACK_PACKETS: u32 = 8;
@@ -46,8 +52,7 @@ pub enum Mtu {
     /// What an Ethernet path carries, up to 1,452 bytes.
     #[default]
     Standard,
-    /// Up to 6,000 bytes where the path allows it: halves the CPU cost on loopback and on jumbo
-    /// networks. Found by probing, so a path that does not allow it still works.
+    /// Up to 6,500 bytes where the path allows it. Found by probing, so a path that does not allow it still works.
     Jumbo,
 }
 
@@ -61,7 +66,7 @@ pub struct QuicConfig {
     pub(super) idle_timeout: Duration,
     pub(super) handshake_timeout: Duration,
     pub(super) frame_timeout: Duration,
-    pub(super) mtu: Mtu,
+    pub(super) datagram_bytes_max: u16,
     pub(super) wire_versions: Vec<WireVersion>,
     pub(super) data: Option<OwnData>,
 }
@@ -96,7 +101,7 @@ impl QuicConfig {
             idle_timeout: Duration::from_secs(3),
             handshake_timeout: Duration::from_secs(5),
             frame_timeout: Duration::from_secs(30),
-            mtu: Mtu::Standard,
+            datagram_bytes_max: STANDARD_DATAGRAM_BYTES,
             wire_versions: SUPPORTED_WIRE_VERSIONS.to_vec(),
             data: None,
         }
@@ -136,8 +141,17 @@ impl QuicConfig {
 
     /// How large datagrams may become, default [`Mtu::Standard`].
     #[must_use]
-    pub fn mtu(mut self, mtu: Mtu) -> Self {
-        self.mtu = mtu;
+    pub fn mtu(self, mtu: Mtu) -> Self {
+        self.datagram_bytes_max(match mtu {
+            Mtu::Standard => STANDARD_DATAGRAM_BYTES,
+            Mtu::Jumbo => *DATAGRAM_BYTES.end(),
+        })
+    }
+
+    /// The same in bytes of UDP payload, within [`DATAGRAM_BYTES`]. It also bounds what peers send here, but not below 1,472.
+    #[must_use]
+    pub fn datagram_bytes_max(mut self, bytes: u16) -> Self {
+        self.datagram_bytes_max = bytes;
         self
     }
 
@@ -158,6 +172,9 @@ impl QuicConfig {
         if !(IDLE_TIMEOUT_MIN..=IDLE_TIMEOUT_MAX).contains(&timeout) {
             return Err(ConfigError::IdleTimeout { timeout });
         }
+        if !DATAGRAM_BYTES.contains(&self.datagram_bytes_max) {
+            return Err(ConfigError::DatagramBytes { bytes: self.datagram_bytes_max });
+        }
         if self.handshake_timeout.is_zero() || self.frame_timeout.is_zero() {
             return Err(ConfigError::ZeroTimeout);
         }
@@ -175,9 +192,7 @@ impl QuicConfig {
     pub(super) fn transport(&self) -> Arc<TransportConfig> {
         let idle = IdleTimeout::try_from(self.idle_timeout).expect("checked to be minutes at most");
         let mut mtu = MtuDiscoveryConfig::default();
-        if self.mtu == Mtu::Jumbo {
-            mtu.upper_bound(JUMBO_MTU_BYTES);
-        }
+        mtu.upper_bound(self.datagram_bytes_max).black_hole_cooldown(SEARCH_AGAIN_AFTER);
         let mut acks = AckFrequencyConfig::default();
         acks.ack_eliciting_threshold(VarInt::from_u32(ACK_PACKETS - 1))
             .max_ack_delay(Some(ACK_DELAY_MAX));
@@ -194,15 +209,16 @@ impl QuicConfig {
             .initial_rtt(INITIAL_ROUND_TRIP)
             .mtu_discovery_config(Some(mtu))
             .ack_frequency_config(Some(acks))
+            .congestion_controller_factory(Arc::new(Congestion))
             .enable_segmentation_offload(true);
         Arc::new(transport)
     }
 
     pub(super) fn endpoint(&self) -> EndpointConfig {
         let mut endpoint = EndpointConfig::default();
-        if self.mtu == Mtu::Jumbo {
+        if u64::from(self.datagram_bytes_max) > endpoint.get_max_udp_payload_size() {
             endpoint
-                .max_udp_payload_size(JUMBO_UDP_PAYLOAD_BYTES)
+                .max_udp_payload_size(self.datagram_bytes_max)
                 .expect("above the 1,200 bytes that QUIC demands");
         }
         endpoint
@@ -221,6 +237,13 @@ pub enum ConfigError {
     IdleTimeout {
         /// What was given.
         timeout: Duration,
+    },
+    /// The largest datagram is out of range.
+    #[error("datagrams of {bytes} bytes: {} to {} are allowed", DATAGRAM_BYTES.start(), DATAGRAM_BYTES.end())]
+    #[non_exhaustive]
+    DatagramBytes {
+        /// What was given.
+        bytes: u16,
     },
     /// A timeout of zero would refuse everything.
     #[error("handshake and frame timeouts must not be zero")]

@@ -16,6 +16,7 @@ mod backoff;
 mod certificate_facts;
 mod close;
 mod config;
+mod congestion;
 mod dial;
 mod establish;
 mod hello;
@@ -28,6 +29,7 @@ mod peer_task;
 mod peers;
 mod refusal;
 mod seek;
+mod socket;
 mod strays;
 mod tie_break;
 mod tls;
@@ -48,14 +50,13 @@ use polyraft_core::limits::FRAME_BYTES_MAX;
 use polyraft_core::ports::{Contact, FrameParts};
 use polyraft_core::ports::{Lane, LinkStatus, PeerAddress, SendError, Transport, TransportEvents};
 use quinn::{Endpoint, ServerConfig, TokioRuntime, TransportConfig, VarInt};
-use socket2::{Domain, Protocol, Socket, Type};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 #[cfg(feature = "fuzzing")]
 pub(crate) use establish::{PREAMBLE_BYTES, preamble_again};
 
-pub use config::{ConfigError, Mtu, QuicConfig};
+pub use config::{ConfigError, DATAGRAM_BYTES, Mtu, QuicConfig};
 pub use identity::{Identity, IdentityFiles};
 pub use identity_error::{IdentityError, IdentityPart};
 pub use refusal::Refusal;
@@ -67,10 +68,8 @@ use close::CloseCode;
 use peer_task::{PeerTask, spawn_after};
 use peers::{Link, Peers};
 use refusal::Refusals;
+use socket::bind_socket;
 use tls::Tls;
-
-/// Asked of the kernel, which may grant less. With less, bursts on loopback were seen to be lost.
-const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 
 /// A node's QUIC endpoint. Dropping it shuts it down.
 pub struct QuicTransport {
@@ -367,18 +366,6 @@ fn server_config(
     let mut server = ServerConfig::with_crypto(Arc::new(tls.server()?));
     server.transport_config(transport).migration(false).max_incoming(HANDSHAKES_MAX);
     Ok(server)
-}
-
-fn bind_socket(address: SocketAddr) -> io::Result<std::net::UdpSocket> {
-    let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
-    // Best effort: the kernel's limit may be lower, and that costs speed only.
-    let _ = socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES);
-    let _ = socket.set_send_buffer_size(SOCKET_BUFFER_BYTES);
-    if address.is_ipv6() {
-        socket.set_only_v6(false)?;
-    }
-    socket.bind(&address.into())?;
-    Ok(socket.into())
 }
 
 /// Why the adapter did not start.

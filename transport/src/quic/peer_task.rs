@@ -419,6 +419,8 @@ async fn ended(current: &mut Option<Current>) -> End {
 struct LivenessWatch {
     liveness: Liveness,
     tick: Interval,
+    /// The largest datagram that the connection sent at the last sample.
+    datagram_bytes: u16,
 }
 
 impl LivenessWatch {
@@ -428,16 +430,27 @@ impl LivenessWatch {
     fn new(timeout: Duration) -> Self {
         let mut tick = interval(timeout / Self::RESOLUTION);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Self { liveness: Liveness::new(timeout, Instant::now(), Sample::default()), tick }
+        let liveness = Liveness::new(timeout, Instant::now(), Sample::default());
+        Self { liveness, tick, datagram_bytes: 0 }
     }
 
     /// Completes when the peer no longer receives from this side. Cancelling loses nothing.
     async fn unheard(&mut self, live: &Live) {
         loop {
             self.tick.tick().await;
+            self.report_smaller_datagrams(&live.connection);
             if self.liveness.is_unheard(Instant::now(), live.keepalives.sample()) {
                 return;
             }
+        }
+    }
+
+    fn report_smaller_datagrams(&mut self, connection: &quinn::Connection) {
+        let bytes = connection.stats().path.current_mtu;
+        let before = std::mem::replace(&mut self.datagram_bytes, bytes);
+        if bytes < before {
+            let remote = connection.remote_address();
+            tracing::info!(%remote, before, bytes, "a link has lost its large datagrams, and sends smaller ones until it has probed again");
         }
     }
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use polyraft_core::ports::{Lane, Transport};
-use polyraft_transport::{Identity, Mtu, Refusal};
+use polyraft_transport::{Identity, Refusal};
 use tokio::runtime::Runtime;
 
 use crate::support::recorder::Event;
@@ -359,26 +359,6 @@ fn a_peer_moves() {
     a.transport.set_peers(&[at(2, format!("localhost:{port}"))]);
     wait_until("found", || a.connected(2) && after.connected(1));
     assert_eq!(a.transport.link_status()[0].remote, Some(after.transport.local_addr()));
-}
-
-#[test]
-fn jumbo_datagrams_carry_frames() {
-    let (runtime, authority) = (runtime(), Authority::default());
-    let start = |node| {
-        let settings = config(node, "127.0.0.1:0", authority.identity(node)).mtu(Mtu::Jumbo);
-        QuicNode::with_config(settings, runtime.handle())
-    };
-    let (a, b) = (start(1), start(2));
-    // One side dials: a connection that loses against another may take frames with it.
-    b.transport.set_peers(&[at(1, "127.0.0.1:9")]);
-    a.transport.set_peers(&[at(2, b.address())]);
-    wait_until("connected", || a.connected(2) && b.connected(1));
-    let frame = Bytes::from(vec![5; 1 << 20]);
-    for _ in 0..32 {
-        wait_until("room", || a.transport.try_send(id(2), Lane::Append, frame.clone()).is_ok());
-    }
-    wait_until("all there", || b.recorder.frames(id(1), Lane::Append).len() == 32);
-    assert_eq!([a.refusals(), b.refusals()], [[], []]);
 }
 
 /// Goal: a node that knows nobody finds members by an address alone. Method: nodes that do not know it, its own

@@ -108,6 +108,7 @@ fn read_node(root: &Table, findings: &mut Findings) -> NodeConfigBuilder {
         batching: read_batching(table.table(BATCHING, findings), None, findings),
         compression: read_compression(table.table("compression", findings), findings),
         memory_bytes: limits.get("memory_bytes", findings).map(|ByteSize(bytes)| bytes),
+        datagram_bytes_max: limits.get("datagram_bytes_max", findings),
         limits: read_limits(limits, findings),
         storage: read_storage(storage, findings),
         threads: read_threads(table.table("threads", findings), findings),

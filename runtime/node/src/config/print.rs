@@ -16,7 +16,7 @@ use crate::config::NodeConfig;
 use crate::config::batching::BatchingConfig;
 use crate::config::cluster::ClusterConfig;
 use crate::config::error::is_within;
-use crate::config::limits::{LimitsConfig, StorageConfig};
+use crate::config::limits::StorageConfig;
 use crate::config::placement::MEASURES;
 use crate::config::section::join;
 
@@ -35,7 +35,7 @@ pub(crate) fn print<T: Serialize>(
         ("cluster", cluster(config.cluster())),
         ("batching", batching(config.batching())),
         ("compression", compression(config.compression())),
-        ("limits", limits(config.limits(), config.memory_bytes)),
+        ("limits", limits(config)),
         ("storage", storage(config.storage())),
         (
             "threads",
@@ -93,13 +93,15 @@ fn compression(compression: &CompressionConfig) -> Option<Value> {
     table([("codec", text(compression.codec)), ("bytes_min", bytes(compression.bytes_min))])
 }
 
-fn limits(limits: &LimitsConfig, memory_bytes: Option<u64>) -> Option<Value> {
+fn limits(config: &NodeConfig) -> Option<Value> {
+    let limits = config.limits();
     table([
         ("groups_max", number(limits.groups_max)),
         ("proposal_deadline", duration(limits.proposal_deadline)),
         ("catch_up_entries", number(limits.catch_up_entries)),
         ("catch_up_bytes", bytes(limits.catch_up_bytes)),
-        ("memory_bytes", memory_bytes.and_then(bytes)),
+        ("memory_bytes", config.memory_bytes.and_then(bytes)),
+        ("datagram_bytes_max", config.datagram_bytes_max.and_then(number)),
     ])
 }
 

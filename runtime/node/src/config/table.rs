@@ -173,6 +173,7 @@ pub(super) struct ByteSize(pub u64);
 from_value!(String, "a string", |v| Some(text(v)?.into_owned()));
 from_value!(PathBuf, text::PATH, |v| parse_path(&text(v)?));
 from_value!(bool, "true or false", |v: &Value| v.as_bool().or_else(|| parse_bool(v.as_str()?)));
+from_value!(u16, "a whole number, 0 to 65535", |v| parse_whole(&text(v)?));
 from_value!(u32, "a whole number, 0 to 4294967295", |v| parse_whole(&text(v)?));
 from_value!(u64, "a whole number, 0 or more", |v| parse_whole(&text(v)?));
 from_value!(usize, "a whole number, 0 or more", |v| parse_whole(&text(v)?));

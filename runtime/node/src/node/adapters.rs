@@ -117,7 +117,8 @@ impl Adapters {
         let DataIdentity { data, incarnation, .. } = disk.identity;
         let quic = || QuicConfig::new(node, cluster.clone(), config.listen(), identity.clone());
         let seeker = quic();
-        let quic = quic().data(data, incarnation, disk.register.clone());
+        let quic = quic().datagram_bytes_max(config.datagram_bytes_max());
+        let quic = quic.data(data, incarnation, disk.register.clone());
         let mut settings = settings_for(&config, disk_bytes);
         (hooks.settings)(&mut settings);
         let opened = Opened { config: config.clone(), settings, disk, quic, machine };

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst};
 
 use tokio::net::UdpSocket;
 use tokio::runtime::Handle;
@@ -20,6 +20,10 @@ pub struct Loss {
     pub to_server: AtomicBool,
     /// Lose what comes from the server.
     pub from_server: AtomicBool,
+    /// Lose larger datagrams, unless this is 0.
+    pub bytes_max: AtomicUsize,
+    /// The largest one that has passed.
+    pub largest: AtomicUsize,
     /// Datagrams lost so far: the proof that the fault happened.
     pub lost: AtomicU64,
 }
@@ -30,8 +34,9 @@ impl Loss {
         self.from_server.store(from_server, SeqCst);
     }
 
-    fn passes(&self, direction: &AtomicBool) -> bool {
-        let lost = direction.load(SeqCst);
+    fn passes(&self, direction: &AtomicBool, bytes: usize) -> bool {
+        let lost = direction.load(SeqCst) || (1..bytes).contains(&self.bytes_max.load(SeqCst));
+        self.largest.fetch_max(if lost { 0 } else { bytes }, SeqCst);
         self.lost.fetch_add(u64::from(lost), SeqCst);
         !lost
     }
@@ -58,7 +63,7 @@ async fn forward(front: Arc<UdpSocket>, server: SocketAddr, loss: Arc<Loss>) {
             tokio::spawn(backward(back.clone(), front.clone(), client, loss.clone()));
             entry.insert(back);
         }
-        if loss.passes(&loss.to_server) {
+        if loss.passes(&loss.to_server, len) {
             let _ = clients[&client].send(&datagram[..len]).await;
         }
     }
@@ -73,7 +78,7 @@ async fn backward(
     let mut datagram = vec![0; 65_536];
     loop {
         let Ok(len) = back.recv(&mut datagram).await else { continue };
-        if loss.passes(&loss.from_server) {
+        if loss.passes(&loss.from_server, len) {
             let _ = front.send_to(&datagram[..len], client).await;
         }
     }
