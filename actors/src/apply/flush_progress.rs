@@ -7,10 +7,11 @@ use polyraft_core::ids::LogIndex;
 use polyraft_core::ports::StateFlush;
 
 /// A write buffer that grows by this much in a flush interval may wait for the next one, up to [`PUT_OFF_MAX`] times. A
-/// flush writes each page that has changed, so that one large flush writes far less than several small ones.
+/// flush writes each page that has changed, so that one large flush writes far less than several small ones. That does not
+/// hold for appends to state files, which would only take memory meanwhile.
 const FILLS_FAST_BYTES: usize = 128 << 10;
 const PUT_OFF_MAX: u32 = 4;
-/// So may a buffer with appends to state files, while it is below this size, up to [`APPENDS_PUT_OFF_MAX`] times. Each flush writes
+/// A buffer with such appends waits while it is below this size, up to [`APPENDS_PUT_OFF_MAX`] times. Each flush writes
 /// a file's last page again, and the pages of the row with its length.
 const APPENDS_FEW_BYTES: usize = 256 << 10;
 const APPENDS_PUT_OFF_MAX: u32 = 9;
@@ -64,11 +65,11 @@ impl FlushProgress {
     /// A flush interval has passed, with or without something to flush.
     pub fn on_interval(&mut self, is_behind: bool) {
         let (intervals, before) = self.put_off;
-        let fills_fast = self.buffered_bytes >= before + FILLS_FAST_BYTES;
-        let appends_little = self.has_only_appended && self.buffered_bytes < APPENDS_FEW_BYTES;
-        let puts_off = !self.is_awaited
-            && (intervals < PUT_OFF_MAX && fills_fast
-                || intervals < APPENDS_PUT_OFF_MAX && appends_little);
+        let gains_by_waiting = match self.has_only_appended {
+            true => intervals < APPENDS_PUT_OFF_MAX && self.buffered_bytes < APPENDS_FEW_BYTES,
+            false => intervals < PUT_OFF_MAX && self.buffered_bytes >= before + FILLS_FAST_BYTES,
+        };
+        let puts_off = gains_by_waiting && !self.is_awaited;
         if is_behind {
             self.put_off = (intervals + u32::from(puts_off), self.buffered_bytes);
         }
@@ -134,7 +135,9 @@ mod tests {
         };
         assert_eq!(intervals_until_due(FlushProgress::default()), 1);
         assert_eq!(intervals_until_due(appends(100)), 10);
-        assert_eq!(intervals_until_due(appends(APPENDS_FEW_BYTES)), 2);
+        assert_eq!(intervals_until_due(appends(APPENDS_FEW_BYTES)), 1);
+        let rows = FlushProgress { has_only_appended: false, ..appends(APPENDS_FEW_BYTES) };
+        assert_eq!(intervals_until_due(rows), 2);
         assert_eq!(intervals_until_due(FlushProgress { is_awaited: true, ..appends(100) }), 1);
     }
 }
