@@ -544,6 +544,8 @@ pub struct Directory {
     links: RwLock<BTreeMap<NodeId, Address<dyn LinkMailbox>>>,
     snapshot_transfer: RwLock<Option<Address<dyn SnapshotTransferMailbox>>>,
     reconciler: RwLock<Option<Address<dyn ReconcilerMailbox>>>,
+    /// Whether the node knew at its start that its cluster has a registry, which will give it routes.
+    pub expects_routes: bool,
 }
 
 impl Directory {

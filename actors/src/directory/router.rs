@@ -42,7 +42,7 @@ use crate::runtime::mailbox::{ActorKind, Offer, offer};
 const ASK_PAUSE: Duration = Duration::from_millis(10);
 /// A read that has waited this long also watches whether its replica is bypassed. Most never pay for that.
 const PATIENCE: Duration = Duration::from_millis(100);
-/// The time after its start by which a node has read the registry, if the cluster has one.
+/// The time after its start by which a node has usually read the registry.
 const ROUTES_KNOWN_WITHIN: Duration = Duration::from_secs(5);
 /// Longer deadlines are cut to ten years, which clocks can still add.
 const DEADLINE_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
@@ -243,7 +243,7 @@ impl GroupRouter {
             next = self.directory.group(self.id).filter(|next| !Arc::ptr_eq(next, &cell));
         }
         let routes = &self.directory.elsewhere;
-        if matches!(health, Health::Faulted(_)) {
+        if matches!(health, Health::Faulted(_)) && self.directory.expects_routes {
             Box::pin(self.await_route(until)).await;
         }
         let may_ask = health.is_out() && !routes.is_removed();

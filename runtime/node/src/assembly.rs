@@ -185,7 +185,8 @@ impl DiskPorts {
     }
 
     fn directory(&self, first_request: u64) -> Arc<Directory> {
-        let directory = Directory::new(first_request);
+        let mut directory = Directory::new(first_request);
+        directory.expects_routes = self.cluster.map().has_registry();
         for (group, identity) in &self.groups {
             directory
                 .insert_group(*group, initial_status(*group, identity, Configuration::default()));

@@ -5,11 +5,13 @@ use polyraft_transport::DATAGRAM_BYTES;
 use super::error::Findings;
 use super::{NodeConfig, NodeConfigBuilder};
 
+pub(super) const BYTES_DEFAULT: u16 = *DATAGRAM_BYTES.end();
+
 impl NodeConfig {
     /// The largest UDP payload that this node sends to its peers, in bytes. Each link begins with 1,200, and probes how much its path
     /// carries. Default: 6,500, which needs jumbo frames or loopback.
     pub fn datagram_bytes_max(&self) -> u16 {
-        self.datagram_bytes_max.unwrap_or(*DATAGRAM_BYTES.end())
+        self.datagram_bytes_max
     }
 }
 

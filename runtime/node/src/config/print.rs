@@ -101,7 +101,7 @@ fn limits(config: &NodeConfig) -> Option<Value> {
         ("catch_up_entries", number(limits.catch_up_entries)),
         ("catch_up_bytes", bytes(limits.catch_up_bytes)),
         ("memory_bytes", config.memory_bytes.and_then(bytes)),
-        ("datagram_bytes_max", config.datagram_bytes_max.and_then(number)),
+        ("datagram_bytes_max", number(config.datagram_bytes_max())),
     ])
 }
 
