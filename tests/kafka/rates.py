@@ -78,11 +78,12 @@ class FarBrokers(KafkaBrokers):
             "listener.security.protocol.map": ",".join(f"{it}:PLAINTEXT" for it in ("PLAINTEXT", "CONTROLLER", "PEERS")),
         }
         super().__init__(folder, ports[:3], ports[3:], settings, KAFKA_JVM)
+        self.peer_ports = free_ports(REPLICAS)
 
     def _properties(self, index: int, home: Path) -> dict[str, object]:
         properties = super()._properties(index, home)
         for key, host in (("listeners", NEAR), ("advertised.listeners", FAR)):
-            properties[key] = f"{properties[key]},PEERS://{host}:{self.ports[index]}"
+            properties[key] = f"{properties[key]},PEERS://{host}:{self.peer_ports[index]}"
         return properties
 
 
