@@ -13,7 +13,6 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use polyraft::REGISTRY_GROUP;
-use polyraft_api::etcd_words::{NO_CONNECTION, OUTCOME_UNKNOWN, TIMED_OUT};
 use polyraft_harness::load::{Driver, Pace};
 use polyraft_server::admin_client::{self, Authorized};
 use polyraft_server::chaos::endpoint::KeyspaceEndpoint;
@@ -30,65 +29,48 @@ const CHANGED_MAX: Duration = Duration::from_secs(240);
 const REFUSED_FOR: Duration = Duration::from_secs(15);
 /// How long a client waits before it tries again.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a writer waits: longer than a node does.
+/// How long a writer waits: longer than a busy machine takes for an election, so that only refusals make it try again.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
-/// The errors that seconds of silence cause, as on a machine that stalls. The simulator's `moves` bounds the time of a call.
-const OF_STALLS: [&str; 3] = [TIMED_OUT, OUTCOME_UNKNOWN, NO_CONNECTION];
 
 /// Writes key after key, each until it is acknowledged.
 struct Writer {
     /// The node that it begins with, which names its keys.
     id: u64,
-    /// Returns the refusals of the writes that were refused twice.
-    driver: Driver<Vec<String>>,
+    /// Returns how many writes needed more than two tries.
+    driver: Driver<u64>,
 }
 
 impl Writer {
     fn start(mut endpoints: Vec<KeyspaceEndpoint>) -> Self {
         let (id, mut driver) = (endpoints[0].node, Driver::new(Pace::Unpaced));
         driver.spawn(|mut caller| async move {
-            let (mut number, mut repeated, mut at) = (0, Vec::new(), 0);
+            let (mut number, mut late, mut at) = (0, 0, 0);
             while caller.next().await {
-                let (began, mut refusals) = (Instant::now(), Vec::new());
+                let (began, mut tries) = (Instant::now(), 1);
                 while let Err(why) = endpoints[at].put(put(id, number), WRITE_TIMEOUT).await {
                     assert!(began.elapsed() < DEADLINE, "nobody takes write {number}: {why}");
-                    let why = why.message().to_owned();
-                    println!("write {number} of node {id}: {why}");
-                    refusals.extend(Some(why).filter(|why| !OF_STALLS.contains(&&**why)));
-                    at = (at + 1) % endpoints.len();
+                    println!("write {number} of node {id}, try {tries}: {}", why.message());
+                    (at, tries) = ((at + 1) % endpoints.len(), tries + 1);
                     tokio::time::sleep(POLL).await;
                 }
                 caller.record(true);
-                if refusals.len() > 1 {
-                    repeated.append(&mut refusals);
-                }
+                late += u64::from(tries > 2);
                 number += 1;
             }
-            repeated
+            late
         });
         Self { id, driver }
     }
 
     fn written(&self) -> Written {
-        Written { by: self.id, count: self.driver.succeeded() }
+        Written { by: self.id, count: self.driver.succeeded(), late: 0 }
     }
 
     /// Ends it.
     async fn end(mut self) -> Written {
-        self.finish().await;
-        self.written()
-    }
-
-    /// Ends it, and fails if a write was refused twice.
-    async fn end_unrefused(mut self) -> Written {
-        assert_eq!(self.finish().await, [""; 0], "refusals at node {}", self.id);
-        self.written()
-    }
-
-    async fn finish(&mut self) -> Vec<String> {
-        let repeated = self.driver.finish().await.concat();
-        println!("{:?}, the slowest took {:?}", self.written(), self.driver.latency(1.0));
-        repeated
+        let written = Written { late: self.driver.finish().await[0], ..self.written() };
+        println!("{written:?}, the slowest took {:?}", self.driver.latency(1.0));
+        written
     }
 }
 
@@ -97,6 +79,8 @@ impl Writer {
 struct Written {
     by: u64,
     count: u64,
+    /// Writes that failed twice.
+    late: u64,
 }
 
 fn key(writer: u64, number: u64) -> String {
@@ -354,7 +338,8 @@ async fn serve_many(cluster: &Cluster, nodes: [u64; 5], count: usize) -> usize {
     let mut late = 0;
     for (number, node) in (0..count).flat_map(|number| nodes.map(|node| (number, node))) {
         late += usize::from(first_write(cluster, &many(number), node).await > 2);
-        has_all(cluster.endpoint_of(&many(number), node), Written { by: node, count: 1 }).await;
+        has_all(cluster.endpoint_of(&many(number), node), Written { by: node, count: 1, late: 0 })
+            .await;
     }
     late
 }
@@ -368,12 +353,13 @@ async fn leave_with_all(cluster: &Cluster, count: usize) {
     println!("node 5 has left after {:?}, and it was told:\n{progress}", began.elapsed());
     assert!(progress.contains("replicas left"), "{progress}");
     for (number, writer) in writers.into_iter().enumerate() {
-        let written = writer.end_unrefused().await;
+        let written = writer.end().await;
+        assert_eq!(written.late, 0, "a write failed twice while node 5 left");
         has_all(cluster.endpoint_of(&many(number), 4), written).await;
     }
     for number in 0..count {
         let endpoint = cluster.endpoint_of(&many(number), through[number % through.len()]);
-        has_all(endpoint, Written { by: 5, count: 1 }).await;
+        has_all(endpoint, Written { by: 5, count: 1, late: 0 }).await;
     }
 }
 
@@ -400,8 +386,9 @@ async fn every_node_serves_a_keyspace_wherever_its_replicas_are() {
         cluster.settled(2, "far", nodes).await;
     }
     for writer in writers {
-        let written = writer.end_unrefused().await;
+        let written = writer.end().await;
         assert!(written.count > 0, "nothing was written through node {}", written.by);
+        assert_eq!(written.late, 0, "a write failed twice while the keyspace moved");
         for node in all {
             has_all(cluster.endpoint_of("far", node), written).await;
         }
