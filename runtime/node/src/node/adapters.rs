@@ -122,9 +122,8 @@ impl Adapters {
         let mut settings = settings_for(&config, disk_bytes);
         (hooks.settings)(&mut settings);
         let opened = Opened { config: config.clone(), settings, disk, quic, machine };
-        let ((ready, started), (stop, stopped)) = (oneshot::channel(), oneshot::channel());
-        let thread = std::thread::Builder::new().name("polyraft-node".to_owned());
-        let thread = thread.spawn(|| opened.run(ready, stopped)).map_err(StartError::Thread)?;
+        let (stop, stopped) = oneshot::channel();
+        let (thread, started) = opened.spawn(stopped)?;
         let (assembly, transport) = match started.await.unwrap_or(Err(StartError::Ended)) {
             Ok(started) => started,
             Err(error) => {
@@ -197,6 +196,16 @@ impl Adapters {
 }
 
 impl Opened {
+    /// Starts the node's own thread, which runs until `stopped`.
+    fn spawn(
+        self,
+        stopped: oneshot::Receiver<()>,
+    ) -> Result<(JoinHandle<()>, oneshot::Receiver<Report>), StartError> {
+        let (ready, started) = oneshot::channel();
+        let thread = std::thread::Builder::new().name("polyraft-node".to_owned());
+        Ok((thread.spawn(|| self.run(ready, stopped)).map_err(StartError::Thread)?, started))
+    }
+
     /// The node's own thread, from its first actor to its last.
     fn run(self, ready: oneshot::Sender<Report>, stopped: oneshot::Receiver<()>) {
         actix::System::new().block_on(async move {
