@@ -330,7 +330,7 @@ async fn read(parts: &NodeParts) -> Option<Arc<Registry>> {
         tracing::debug!(why, "the registry does not answer");
         learn_from_own(parts).await;
         find(parts);
-        registry_client::follow_peer(parts).await;
+        registry_client::follow_peers(parts).await;
     }
     followed.ok()
 }

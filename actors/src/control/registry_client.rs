@@ -16,6 +16,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use polyraft_core::cluster::bootstrap::WaitReason;
 use polyraft_core::cluster::cluster_version::{WITH_REGISTRY, WITH_SESSIONS};
 use polyraft_core::cluster::registry::feed::{Position, Reader};
@@ -184,11 +185,19 @@ pub(crate) async fn follow_own(parts: &NodeParts) -> Option<()> {
     follow_unconfirmed(parts, |position| async move { read_own(parts, &position).await }).await
 }
 
-/// Brings it as far as a peer's replica, if this node has none and no quorum has answered since its start. Proposals to
-/// partitions wait for their topics' minimums.
-pub(crate) async fn follow_peer(parts: &NodeParts) -> Option<()> {
-    let is_needed = registry_here(parts).is_none() && parts.registry_view().age().is_none();
-    let peer = holder(parts).filter(|_| is_needed && parts.cluster_version() >= WITH_SESSIONS)?;
+/// Brings it as far as the newest replica that a peer has. Without a quorum this node's own replica gets no entries, and proposals to
+/// partitions need their topics' latest minimums. What a replica has applied is committed.
+pub(crate) async fn follow_peers(parts: &NodeParts) {
+    if parts.cluster_version() < WITH_SESSIONS {
+        return;
+    }
+    let map = parts.cluster.map();
+    let is_connected = |node: &NodeId| parts.transport.contact(*node) == Contact::Connected;
+    let peers = map.holders().filter(|node| *node != parts.node).filter(is_connected);
+    join_all(peers.map(|peer| follow_peer(parts, peer))).await;
+}
+
+async fn follow_peer(parts: &NodeParts, peer: NodeId) -> Option<()> {
     let read = |position| async move {
         match call(parts, peer, RegistryBody::FollowUnconfirmed(position), UNCONFIRMED_MAX).await? {
             RegistryBody::State(state) => state.ok(),

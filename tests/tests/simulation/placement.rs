@@ -89,6 +89,36 @@ fn a_node_that_restarts_without_the_registrys_quorum_writes_to_partitions() {
     });
 }
 
+/// Node 5 is away while the minimum changes. Of the registry's five replicas, only node 4's is left to tell it.
+#[test]
+fn a_node_learns_a_topics_minimum_without_the_registrys_quorum() {
+    for (before, after) in [(3, 2), (2, 3)] {
+        simulate(async {
+            let mut cluster = start("aaaaa").await;
+            let spec = spec("t").min_in_sync(before).pin(0, [3, 4, 5].map(NodeId::new));
+            let topic = cluster.node(5).api.create_topic(spec).await.unwrap();
+            tokio::time::sleep(DEADLINE).await;
+            let remains = cluster.crash_node(5).await;
+            let mut config = topic.config().clone();
+            config.min_in_sync = Some(after);
+            cluster.node(4).api.alter_topic(topic.id(), topic.epoch(), config).await.unwrap();
+            for id in 1..=3 {
+                cluster.crash_node(id).await;
+            }
+            tokio::time::sleep(DEADLINE).await;
+            cluster.restart(5, remains);
+            let node = cluster.node(5).started().await;
+            let partition = || node.partition(&topic, 0);
+            let in_sync = || Some(partition()?.leadership()?.in_sync().count());
+            wait_until("the partition's replicas", DEADLINE, || in_sync() == Some(2)).await;
+            let outcome = partition().unwrap().propose(command(1)).await;
+            let is_refused = matches!(outcome, Err(ProposeError::NotEnoughReplicas { .. }));
+            assert!(if after == 3 { is_refused } else { outcome.is_ok() }, "{outcome:?}");
+            cluster.stop().await;
+        });
+    }
+}
+
 #[test]
 fn new_partitions_avoid_full_disks() {
     simulate(async {
