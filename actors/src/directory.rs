@@ -599,7 +599,11 @@ impl Directory {
         self.elsewhere.learn(registry, &changed, events);
         for group in changed {
             if let Some((cell, record)) = self.group(group).zip(registry.groups().get(&group)) {
+                let had_left = cell.has_left();
                 cell.note_retired(record);
+                if !had_left && cell.has_left() {
+                    self.fitness.note_departure();
+                }
             }
         }
     }

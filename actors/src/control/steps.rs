@@ -15,11 +15,11 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::control::maintenance::is_connected;
-use crate::control::registry_client::{self, serving_here};
+use crate::control::registry_client::{self, ANSWER_MAX, serving_here};
 use crate::control::step_aside::sound_successor;
 use crate::control::{repair, survey};
 use crate::directory::GroupCell;
-use crate::messages::group::{ChangeMembers, ConfirmIndex, TransferLeader};
+use crate::messages::group::{ChangeMembers, ConfirmIndex, GetLatestChange, TransferLeader};
 use crate::messages::snapshot::FetchSnapshot;
 use crate::messages::supervisor::RemoveGroup;
 use crate::node::node_parts::NodeParts;
@@ -35,8 +35,6 @@ const ELECTING_MAX: usize = 384;
 const CREATING_MAX: Duration = Duration::from_secs(2);
 /// How long one pass waits for a deletion: a machine may take long to destroy its storage.
 const DELETING_MAX: Duration = Duration::from_secs(1);
-/// How long one pass waits for busy groups to apply what they had committed.
-const APPLYING_MAX: Duration = Duration::from_secs(1);
 /// How long connected peers get to tell of a group first.
 const PEERS_MAX: Duration = Duration::from_secs(10);
 
@@ -81,10 +79,8 @@ pub(super) async fn carry_out(parts: &Arc<NodeParts>, steps: Vec<Step>) -> bool 
         parts.directory.tell(group, TransferLeader { to });
     }
     create_paced(parts, creations).await;
-    let until = Instant::now() + APPLYING_MAX;
     let settled = in_batches(parts, settled, |parts, (group, seen, generation)| async move {
-        let is_in_force = is_in_force(&parts, group, seen, until).await;
-        is_in_force.then_some(Command::Settle { group, generation })
+        is_in_force(&parts, group, seen).await.then_some(Command::Settle { group, generation })
     });
     commands.extend(settled.await.into_iter().flatten());
     repair::request(parts, damaged);
@@ -187,18 +183,16 @@ fn waits_for_peers(parts: &NodeParts, registry: &Registry) -> bool {
     since.is_none_or(|since| since.elapsed() < PEERS_MAX)
 }
 
-/// Whether the configuration that this node saw is still the group's latest: a leader that was deposed does not
-/// know. A busy group has always committed more than it has applied, and gets time `until` then.
-async fn is_in_force(parts: &NodeParts, group: GroupId, seen: LogIndex, until: Instant) -> bool {
+/// Whether the configuration that this node saw is still the group's latest. It does not wait for the group to apply its commands.
+async fn is_in_force(parts: &NodeParts, group: GroupId, seen: LogIndex) -> bool {
     let Some(cell) = parts.directory.group(group) else { return false };
-    let confirmed = registry_client::ask(&cell, |reply| ConfirmIndex { reply }).await;
-    let index = confirmed.and_then(|bytes| Some(u64::from_be_bytes(bytes[..].try_into().ok()?)));
-    let Some(index) = index.map(LogIndex::new) else { return false };
-    while cell.status().applied < index && Instant::now() < until {
-        sleep(parts.settings.tick).await;
+    // First, since a leader that was deposed does not know. One that leads after a quorum has answered has all earlier changes.
+    if registry_client::ask(&cell, |reply| ConfirmIndex { reply }).await.is_none() {
+        return false;
     }
-    let status = cell.status();
-    status.applied >= index && status.configuration.index == seen
+    let (reply, latest) = oneshot::channel();
+    parts.directory.tell(group, GetLatestChange { reply });
+    timeout(ANSWER_MAX, latest).await == Ok(Ok(Some(seen)))
 }
 
 async fn delete(parts: Arc<NodeParts>, (group, replica): (GroupId, ReplicaId)) {

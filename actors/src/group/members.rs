@@ -6,7 +6,7 @@
 use actix::prelude::*;
 
 use crate::group::Group;
-use crate::messages::group::{ChangeMembers, CommitAll, GetProgress};
+use crate::messages::group::{ChangeMembers, CommitAll, GetLatestChange, GetProgress};
 
 impl Handler<GetProgress> for Group {
     type Result = ();
@@ -14,6 +14,14 @@ impl Handler<GetProgress> for Group {
     fn handle(&mut self, GetProgress { reply }: GetProgress, _: &mut Self::Context) {
         // An Err means that the reconciler has stopped waiting.
         let _ = reply.send(self.replica().progress());
+    }
+}
+
+impl Handler<GetLatestChange> for Group {
+    type Result = ();
+
+    fn handle(&mut self, GetLatestChange { reply }: GetLatestChange, _: &mut Self::Context) {
+        let _ = reply.send(self.replica.latest_change());
     }
 }
 

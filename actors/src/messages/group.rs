@@ -48,6 +48,7 @@ messages!(
     LogWriterReplaced,
     LeaderDenied,
     GetProgress,
+    GetLatestChange,
     ChangeMembers,
     CommitAll,
     ConfirmIndex,
@@ -71,8 +72,8 @@ messages!(
 
 mailbox! {
     /// The mailbox of a group's own actor.
-    GroupMailbox: Applied, AskLeader, Campaign, ChangeMembers, CommitAll, GetProgress, Kill, LeaderDenied, LogWriterReplaced,
-        MemberOut, PeerUnreachable, Stall, StepDown, TickGroup, TransferLeader
+    GroupMailbox: Applied, AskLeader, Campaign, ChangeMembers, CommitAll, GetLatestChange, GetProgress, Kill, LeaderDenied,
+        LogWriterReplaced, MemberOut, PeerUnreachable, Stall, StepDown, TickGroup, TransferLeader
 }
 
 mail! {
@@ -230,6 +231,13 @@ pub struct CommitAll;
 pub struct GetProgress {
     /// Answered at once; with nothing if this replica does not lead.
     pub reply: oneshot::Sender<BTreeMap<ReplicaId, Progress>>,
+}
+
+/// Question of the reconciler: the index of the group's latest change of members. Offered; one per pass.
+#[derive(Debug)]
+pub struct GetLatestChange {
+    /// Answered at once; with `None` if this replica does not lead, or a change may be pending.
+    pub(crate) reply: oneshot::Sender<Option<LogIndex>>,
 }
 
 /// Command from the reconciler: propose a change of members. Offered; the next pass shows the result.

@@ -17,7 +17,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::{Instant, sleep};
 
-use crate::half_working::{DEADLINE, NAME, handle, start_with_group};
+use crate::half_working::{DEADLINE, NAME, handle, propose_beside, start_with_group};
 
 const SEEDS: u64 = 24;
 const TICK: Duration = Duration::from_millis(50);
@@ -82,4 +82,26 @@ fn a_move_keeps_no_call_waiting_for_an_election_timeout() {
     assert_eq!(Vec::from_iter((1..=seeds).filter(stalls)), [0; 0]);
     Mutation::set(Some(Mutation::TransferNotRepeated));
     assert!((1..=seeds).any(|seed| stalls(&seed)), "no seed has a successor that is late");
+}
+
+#[test]
+fn a_move_ends_although_its_group_always_applies_late() {
+    simulate(async {
+        let mut options = MemoryOptions::new(Threads::One, 1);
+        options.slice_takes = Duration::from_millis(1_200);
+        let (cluster, group) = start_with_group(options, 4, (NAME, 3)).await;
+        let busy = handle(&cluster, 1);
+        let load = tokio::spawn(async move {
+            for number in 1.. {
+                propose_beside(&busy, number);
+                sleep(TICK).await;
+            }
+        });
+        let api = &cluster.node(1).api;
+        api.move_group(group, [1, 2, 4].map(NodeId::new)).await.expect("all nodes run");
+        api.read_metadata().await.expect("all nodes run");
+        wait_until("the move", 2 * DEADLINE, || api.metadata().groups()[&group].is_settled).await;
+        load.abort();
+        cluster.stop().await;
+    });
 }

@@ -91,7 +91,7 @@ pub enum LayoutCommand {
     ForgetRestore(BTreeSet<GroupId>),
     /// A comparison has found whether a group's replicas differ without a majority. Needs cluster version 14.
     SetDisputed(GroupId, bool),
-    /// A caller is told that all of a group's machines have this version. Needs cluster version 14.
+    /// Raises the lowest machine version that a group's replicas must have. Needs cluster version 14.
     RequireVersion(GroupId, u32),
 }
 

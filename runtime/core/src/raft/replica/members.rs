@@ -90,6 +90,13 @@ impl<W, R> Replica<W, R> {
         Ok(LogIndex::new(self.raft.raft.raft_log.last_index()))
     }
 
+    /// The index of the configuration, if this replica leads and its log has no later one.
+    pub fn latest_change(&self) -> Option<LogIndex> {
+        let raft = &self.raft.raft;
+        let is_latest = raft.state == StateRole::Leader && !raft.has_pending_conf();
+        is_latest.then_some(self.configuration.index)
+    }
+
     /// For a recovery only: applies every entry that this replica has, committed or not. No quorum of the group may be left.
     pub fn commit_all(&mut self) {
         corrections::commit_all(&mut self.raft.raft);
