@@ -91,12 +91,23 @@ impl Injection {
     /// # Errors
     /// The node refuses it, or cannot be reached.
     pub async fn begin(
-        (node, admin): (u64, SocketAddr),
+        node: (u64, SocketAddr),
         token: &str,
         fault: &serde_json::Value,
     ) -> Result<Self, InjectionError> {
+        Self::begin_for(node, token, fault, None).await
+    }
+
+    /// As [`Self::begin`]. After `length` the node ends the fault itself, unless it is of release 0.1.2 or earlier.
+    pub(crate) async fn begin_for(
+        (node, admin): (u64, SocketAddr),
+        token: &str,
+        fault: &serde_json::Value,
+        length: Option<Duration>,
+    ) -> Result<Self, InjectionError> {
+        let path = length.map_or(PATH.to_owned(), |it| format!("{PATH}?for={}ms", it.as_millis()));
         let (body, deadline) = (fault.to_string(), Instant::now() + INJECT_TIMEOUT);
-        let request = Authorized { method: "POST", path: PATH, token, body: &body };
+        let request = Authorized { method: "POST", path: &path, token, body: &body };
         let answer = loop {
             match send(&admin.to_string(), request).await {
                 // Its actor is between two incarnations.

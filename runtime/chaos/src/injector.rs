@@ -29,6 +29,8 @@ use super::victims::Scene;
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long an effect may take to show.
 const EFFECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long after its planned length a node ends a fault itself, in case this process has died. The proof of another fault may delay its end here.
+const EXPIRY_SLACK: Duration = Duration::from_secs(60);
 /// Between two polls.
 const PAUSE: Duration = Duration::from_millis(10);
 const STOPPED: char = 'T';
@@ -60,6 +62,8 @@ pub struct Injector {
     view: View,
     rng: StdRng,
     began: Instant,
+    /// Of the scenario that runs.
+    duration: Duration,
     running: Vec<Running>,
     records: Vec<FaultRecord>,
     /// Nodes that their peers must not take back.
@@ -140,6 +144,7 @@ impl Injector {
             view,
             rng: StdRng::seed_from_u64(seed),
             began,
+            duration: Duration::ZERO,
             running: Vec::new(),
             records: Vec::new(),
             wiped: Vec::new(),
@@ -148,6 +153,7 @@ impl Injector {
 
     /// Does every fault of the scenario, waits for its end, and heals.
     pub async fn run(mut self, scenario: &Scenario) -> Injected {
+        self.duration = scenario.duration;
         for occurrence in scenario.occurrences() {
             self.end_until(occurrence.at).await;
             tokio::time::sleep_until(self.began + occurrence.at).await;
@@ -179,7 +185,7 @@ impl Injector {
             FaultKind::Process(action) => {
                 self.begin_process(*action, occurrence, timed, record).await
             }
-            FaultKind::Partition(shape) => self.begin_partition(*shape, record).await,
+            FaultKind::Partition(shape) => self.begin_partition(*shape, occurrence, record).await,
             FaultKind::Injected(fault) => {
                 self.begin_injected(fault.clone(), occurrence, timed, record).await
             }
@@ -282,6 +288,7 @@ impl Injector {
     async fn begin_partition(
         &mut self,
         shape: Shape,
+        occurrence: Occurrence,
         record: usize,
     ) -> Result<Option<Undo>, FaultError> {
         let scene = self.scene().await?;
@@ -294,7 +301,7 @@ impl Injector {
         let mut injections = Vec::new();
         for (from, to) in cuts {
             let fault = json!({ "kind": "link", "peer": to, "direction": "out", "cut": true });
-            match self.inject(from, &fault).await {
+            match self.inject(from, &fault, occurrence).await {
                 Ok(injection) => injections.push(injection),
                 Err(error) => {
                     end_all(&injections).await;
@@ -333,7 +340,7 @@ impl Injector {
                 self.view.rebuilding(*node);
             }
             for body in self.bodies(*node, &fault) {
-                injections.push(self.inject(*node, &body).await?);
+                injections.push(self.inject(*node, &body, occurrence).await?);
             }
         }
         self.records[record].began = Some(self.began.elapsed());
@@ -370,8 +377,15 @@ impl Injector {
         peers.map(to).collect()
     }
 
-    async fn inject(&self, node: u64, fault: &serde_json::Value) -> Result<Injection, FaultError> {
-        Ok(Injection::begin((node, self.address(node)), &self.token, fault).await?)
+    async fn inject(
+        &self,
+        node: u64,
+        fault: &serde_json::Value,
+        occurrence: Occurrence,
+    ) -> Result<Injection, FaultError> {
+        let length = occurrence.until.unwrap_or(self.duration).saturating_sub(occurrence.at);
+        let node = (node, self.address(node));
+        Ok(Injection::begin_for(node, &self.token, fault, Some(length + EXPIRY_SLACK)).await?)
     }
 
     /// Records, for each node, whether what it injected had every effect that it should have. What

@@ -58,7 +58,7 @@ use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_actors::runtime::guard::Kill;
 pub use polyraft_actors::runtime::guard::KillMode;
 pub use polyraft_actors::runtime::mailbox::ActorKind;
-use polyraft_actors::runtime::stall::{Stall, StallOver};
+use polyraft_actors::runtime::stall::Stall;
 pub use polyraft_actors::supervisor::actor_target::TargetError;
 use polyraft_actors::supervisor::actor_target::{ActorTarget, Disturbance, IsGone};
 use polyraft_core::ids::NodeId;
@@ -66,6 +66,7 @@ pub use polyraft_core::ports::Lane;
 pub(crate) use ports::ChaosPorts;
 use record::{Active, Record};
 pub use record::{FaultId, FaultRecord};
+use tokio::task::JoinSet;
 
 /// Faults in force at the same time.
 pub const FAULTS_IN_FORCE_MAX: usize = 256;
@@ -199,6 +200,20 @@ impl Chaos {
         Ok(self.conclude(record))
     }
 
+    /// Has a fault end by itself after `length`, so that it does not outlast a caller that dies. A later call replaces this one.
+    ///
+    /// # Errors
+    /// [`ChaosError::UnknownFault`].
+    pub fn end_after(&self, id: FaultId, length: Duration) -> Result<(), ChaosError> {
+        let mut records = self.records();
+        let record = records.get_mut(&id).ok_or(ChaosError::UnknownFault { id })?;
+        // The timer must be made on the node's runtime: the caller may have none.
+        let expiry = self.end_when(async move { tokio::time::sleep(length).await }, id);
+        record.expiry = JoinSet::new();
+        record.expiry.spawn_on(expiry, &self.inner.ports.runtime);
+        Ok(())
+    }
+
     /// Ends every fault; returns how many were in force.
     pub fn end_all(&self) -> usize {
         let mut records = self.records();
@@ -249,21 +264,20 @@ impl Chaos {
         let (message, handle, meter, is_over) = Stall::new(stall.length);
         // What matters is when the stall is over, whether the actor lives on or not.
         drop(self.disturb(stall.target()?, Disturbance::Stall(message))?);
-        self.end_when(is_over, id);
+        self.inner.ports.runtime.spawn(self.end_when(is_over, id));
         Ok(Active::Stall { handle: Some(handle), meter })
     }
 
-    /// A stall that is over by itself ends its fault.
-    fn end_when(&self, is_over: StallOver, id: FaultId) {
+    /// A task that ends a fault once `is_over` resolves. It does not keep the node.
+    fn end_when<F: Future>(&self, is_over: F, id: FaultId) -> impl Future<Output = ()> + use<F> {
         let chaos = Arc::downgrade(&self.inner);
-        self.inner.ports.runtime.spawn(async move {
-            // It never answers: its sender goes away with the stall.
-            let _ = is_over.await;
+        async move {
+            is_over.await;
             if let Some(inner) = chaos.upgrade() {
                 // An Err means that it was ended so long ago that it is forgotten.
                 let _ = Self { inner }.end(id);
             }
-        });
+        }
     }
 
     fn check_peer(&self, peer: NodeId) -> Result<(), FaultError> {

@@ -479,8 +479,23 @@ async fn the_routes_are_there_for_the_token_alone_and_only_with_chaos() {
         let (status, body) = ask(&address, request, TOKEN, "").await;
         assert_eq!((status, body.as_str()), expected, "{request}");
     }
+    a_fault_with_a_length_ends_by_itself(&address, clock).await;
     insist(&cluster.group(1, 1), add("unharmed")).await;
     cluster.stop_all().await;
+}
+
+async fn a_fault_with_a_length_ends_by_itself(address: &str, fault: &str) {
+    let (status, text) = ask(address, "POST /chaos/faults?for=soon", TOKEN, fault).await;
+    assert!(status == 400 && text.starts_with(r#"for = "soon""#), "{status} {text}");
+    for request in ["POST /chaos/faults?for=1h", "POST /chaos/faults?for=10ms"] {
+        assert_eq!(ask(address, request, TOKEN, fault).await.0, 200);
+    }
+    let in_force = async || {
+        ask(address, "GET /chaos/faults", TOKEN, "").await.1.matches(r#""ended_ms":null"#).count()
+    };
+    let ended = async { while in_force().await > 1 {} };
+    tokio::time::timeout(DEADLINE, ended).await.expect("the shorter one ends");
+    assert_eq!(ask(address, "DELETE /chaos/faults/2", TOKEN, "").await.1, r#"{"ended":1}"#);
 }
 
 #[tokio::test(flavor = "multi_thread")]

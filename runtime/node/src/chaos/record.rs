@@ -73,6 +73,8 @@ pub(super) enum Active {
 /// One fault that was injected.
 pub(super) struct Record {
     id: FaultId,
+    /// The task that ends the fault, if it has a length.
+    pub(super) expiry: tokio::task::JoinSet<()>,
     fault: Fault,
     pub(super) active: Active,
     since_ms: u64,
@@ -81,7 +83,7 @@ pub(super) struct Record {
 
 impl Record {
     pub(super) fn new(id: FaultId, fault: Fault, active: Active, since_ms: u64) -> Self {
-        Self { id, fault, active, since_ms, ended_ms: None }
+        Self { id, expiry: Default::default(), fault, active, since_ms, ended_ms: None }
     }
 
     pub(super) fn report(&self) -> FaultRecord {

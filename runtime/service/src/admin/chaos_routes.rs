@@ -4,6 +4,7 @@
 //! | request | answers |
 //! |---|---|
 //! | `POST /chaos/faults`, a fault as JSON | 200 `{"id": 7}`; it acts from now on |
+//! | `POST /chaos/faults?for=30s` | the same; it ends by itself after that time |
 //! | `GET /chaos/faults` | 200, every fault in force and those that ended last: `[{"id":7,"fault":{…},"since_ms":…,"ended_ms":null,"effects":{"frames_dropped":123,…}}]` |
 //! | `DELETE /chaos/faults/7` | 200 `{"ended": 1}`, or 0 if it had ended; 404 if there is none |
 //! | `DELETE /chaos/faults` | 200 `{"ended": 3}`: all that were in force |
@@ -34,7 +35,7 @@
 //! Not here: the faults themselves.
 
 use axum::body::Bytes;
-use axum::extract::{DefaultBodyLimit, Path, State};
+use axum::extract::{DefaultBodyLimit, Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, post};
@@ -57,8 +58,26 @@ pub(crate) fn routes(chaos: Chaos, access: &Access) -> Router {
     access.guard(AccessRole::Destroy, routes)
 }
 
-async fn inject(State(chaos): State<Chaos>, body: Bytes) -> Response {
-    let injected = Fault::from_json(&body).map_err(ChaosError::from).and_then(|f| chaos.inject(f));
+#[derive(serde::Deserialize)]
+struct Expiry {
+    #[serde(rename = "for")]
+    length: Option<String>,
+}
+
+async fn inject(State(chaos): State<Chaos>, Query(expiry): Query<Expiry>, body: Bytes) -> Response {
+    let parse = |text: String| {
+        humantime::parse_duration(&text)
+            .map_err(|_| format!("for = {text:?}: must be a duration, such as 30s\n"))
+    };
+    let length = match expiry.length.map(parse).transpose() {
+        Ok(length) => length,
+        Err(rule) => return (StatusCode::BAD_REQUEST, rule).into_response(),
+    };
+    let injected = Fault::from_json(&body).map_err(ChaosError::from).and_then(|fault| {
+        let id = chaos.inject(fault)?;
+        length.map_or(Ok(()), |length| chaos.end_after(id, length))?;
+        Ok(id)
+    });
     match injected {
         Ok(id) => Json(json!({ "id": id })).into_response(),
         Err(error) => refusal(&error),
