@@ -2,7 +2,7 @@
 //!
 //! Promise: while the service lacks one of its topics, or has not taken its port, the node says that it refuses clients, and why.
 
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use axum::Router;
@@ -10,14 +10,15 @@ use polyraft::{
     MetadataError, Node, PlacementError, TopicError, TopicHandle, TopicSpec, with_causes,
 };
 use tokio::net::TcpListener;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::refusals::{Need, Refusals};
 use super::settings::{Config, NoSettings};
-use super::supervision::{Failure, Supervision, watch_thread};
+use super::supervision::{Failure, Supervision, watch_threads};
 use super::tasks::Tasks;
+use crate::admin::probes::SILENCE_MAX;
 use crate::admin::starting;
 use crate::listener::Listener;
 use crate::listener::client_tls::ClientTls;
@@ -76,9 +77,12 @@ impl<S: 'static> Context<S> {
         });
         server.host().spawn(drained);
         let (node, admin_routes) = (server.node().clone(), server.admin_routes());
-        let ((beats, heard), watched) = (mpsc::channel(1), (node.clone(), refusals.clone()));
-        let refuse = move |why| watched.1.set_all(&watched.0, &Need::Thread, why);
-        server.host().until_stopped(watch_thread(heard, refuse));
+        let (beats, heard) = mpsc::sync_channel(1);
+        let refuse = {
+            let (node, refusals) = (node.clone(), refusals.clone());
+            move |why| refusals.set_all(&node, &Need::Thread, why)
+        };
+        tokio::task::spawn_blocking(move || watch_threads(&heard, SILENCE_MAX, refuse));
         (
             Self { node, config, admin_routes, refusals, port, tasks, stopping },
             Supervision { failure, beats },

@@ -1,21 +1,21 @@
 //! Supervision: what becomes of a service that fails, panics or blocks.
 //!
-//! Promise: an error or a panic stops the node gracefully. A service that blocks its thread fails the probes, and a signal still ends
-//! the process.
+//! Promise: an error or a panic stops the node gracefully. A service that blocks the main thread, or all threads for tasks, counts as
+//! refusing its clients, and a signal still ends the process.
 
 use std::future::{pending, poll_fn};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::task::Poll;
 use std::time::Duration;
 
-use tokio::sync::{mpsc, watch};
-use tokio::time::{sleep, timeout};
+use tokio::sync::watch;
+use tokio::time::sleep;
 
-use crate::admin::probes::SILENCE_MAX;
 use crate::node_command::BoxError;
 
-/// Between two signs of life of the service's thread.
+/// Between two signs of life of the service's threads.
 const BEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The first failure of a service's tasks. The log has the others. Clones share it.
@@ -56,17 +56,21 @@ pub(super) async fn contained(
 /// The service's ends of its supervision.
 pub(super) struct Supervision {
     pub failure: Failure,
-    pub beats: mpsc::Sender<()>,
+    pub beats: mpsc::SyncSender<()>,
 }
 
 impl Supervision {
     /// Runs `service`. Returns only once it, or one of its tasks, has failed.
     pub async fn run(self, service: impl Future<Output = Result<(), BoxError>>) -> BoxError {
         let beat = async {
-            while self.beats.send(()).await.is_ok() {
-                sleep(BEAT_INTERVAL).await;
+            loop {
+                // If the channel is full, the watcher has a beat to take.
+                let _ = self.beats.try_send(());
+                // As a task, so that the next beat needs a thread of the runtime too.
+                if tokio::spawn(sleep(BEAT_INTERVAL)).await.is_err() {
+                    return pending().await;
+                }
             }
-            pending().await
         };
         tokio::select! {
             Err(error) = contained("the service", service) => error,
@@ -76,25 +80,33 @@ impl Supervision {
     }
 }
 
-/// Tells `refuse` whether the service's thread is blocked, until the service is dropped.
-pub(super) async fn watch_thread(mut beats: mpsc::Receiver<()>, refuse: impl Fn(Option<String>)) {
+/// Tells `refuse` whether the service has been silent for `silence_max`, until it is dropped. Blocks: a task could not run then.
+pub(super) fn watch_threads(
+    beats: &mpsc::Receiver<()>,
+    silence_max: Duration,
+    refuse: impl Fn(Option<String>),
+) {
+    // Counted in intervals, so that a pause of the whole process is not the service's.
+    let mut silence = Duration::ZERO;
     loop {
-        match timeout(SILENCE_MAX, beats.recv()).await {
-            Ok(Some(())) => refuse(None),
-            Ok(None) => return,
-            Err(_) => refuse(Some("its service blocks the main thread".to_owned())),
-        }
+        silence = match beats.recv_timeout(BEAT_INTERVAL) {
+            Ok(()) => Duration::ZERO,
+            Err(RecvTimeoutError::Timeout) => silence + BEAT_INTERVAL,
+            Err(RecvTimeoutError::Disconnected) => return,
+        };
+        let why = "its service blocks the main thread, or all threads for tasks";
+        refuse((silence >= silence_max).then(|| why.to_owned()));
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::cell::RefCell;
+    use tokio::time::timeout;
 
     use super::*;
 
     fn supervision() -> (Supervision, mpsc::Receiver<()>) {
-        let (beats, heard) = mpsc::channel(1);
+        let (beats, heard) = mpsc::sync_channel(1);
         (Supervision { failure: Failure::default(), beats }, heard)
     }
 
@@ -104,7 +116,7 @@ mod tests {
         assert_eq!(failed.to_string(), "no stamps");
         let panicked = supervision().0.run(async { panic!("out of ink") }).await;
         assert_eq!(panicked.to_string(), "the service has panicked: out of ink");
-        assert!(timeout(10 * SILENCE_MAX, supervision().0.run(async { Ok(()) })).await.is_err());
+        assert!(timeout(100 * BEAT_INTERVAL, supervision().0.run(async { Ok(()) })).await.is_err());
 
         let (supervision, _heard) = supervision();
         supervision.failure.set("out of paper".into());
@@ -112,18 +124,28 @@ mod tests {
         assert_eq!(supervision.run(pending()).await.to_string(), "out of paper");
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn a_thread_that_is_not_heard_refuses_clients_until_it_is() {
-        let ((supervision, heard), is_refusing) = (supervision(), RefCell::new(Vec::new()));
-        let service = async {
-            sleep(2 * SILENCE_MAX).await;
-            assert!(timeout(3 * SILENCE_MAX, supervision.run(pending())).await.is_err());
-        };
-        tokio::join!(
-            service,
-            watch_thread(heard, |why| is_refusing.borrow_mut().push(why.is_some()))
-        );
-        is_refusing.borrow_mut().dedup();
-        assert_eq!(is_refusing.into_inner(), [true, false]);
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn a_blocked_thread_refuses_clients_until_it_runs_again() {
+        for is_task in [false, true] {
+            let (supervision, heard) = supervision();
+            let (verdict, verdicts) = mpsc::channel();
+            let refuse = move |why: Option<String>| verdict.send(why.is_some()).unwrap_or(());
+            let watcher =
+                std::thread::spawn(move || watch_threads(&heard, 2 * BEAT_INTERVAL, refuse));
+            let block_until = |is_refusing: bool, verdicts: mpsc::Receiver<bool>| {
+                assert!(verdicts.iter().take(120).any(|it| it == is_refusing));
+                verdicts
+            };
+            let service = async {
+                let verdicts = match is_task {
+                    true => tokio::spawn(async move { block_until(true, verdicts) }).await?,
+                    false => block_until(true, verdicts),
+                };
+                tokio::task::spawn_blocking(move || block_until(false, verdicts)).await?;
+                Err("both are seen".into())
+            };
+            assert_eq!(supervision.run(service).await.to_string(), "both are seen");
+            watcher.join().unwrap();
+        }
     }
 }
