@@ -554,7 +554,7 @@ fn a_handle_keeps_a_version_only_for_the_partition_that_has_recorded_it() {
 }
 
 #[test]
-fn a_repeated_restore_names_the_groups_that_are_faulted() {
+fn a_repeated_restore_names_the_groups_that_are_faulted_and_keeps_their_writes() {
     simulate(async {
         backup::transfer::block_in_place();
         let (mut cluster, dir) = (start(&[("bank", 2); 3]).await, tempfile::tempdir().unwrap());
@@ -565,8 +565,10 @@ fn a_repeated_restore_names_the_groups_that_are_faulted() {
         assert_eq!(node.restore(dir.path(), replacing()).await.unwrap().faulted, [""; 0]);
         run(&mut cluster, 3, ("bank", 1), 0).await;
         is_too_old(&cluster, 3, group).await;
+        write(&cluster, 1, "later").await;
         let again = node.restore(dir.path(), RestoreOptions::default()).await.unwrap();
         assert_eq!([again.skipped, again.faulted], [["accounts/0"]; 2]);
+        assert_eq!(cluster.node(1).group(group).read("").await.unwrap(), "later\0");
         drop(node);
         cluster.stop().await;
     });

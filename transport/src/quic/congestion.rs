@@ -15,7 +15,7 @@ use quinn_proto::RttEstimator;
 
 /// A path is long if no round trip was shorter.
 const LONG_ROUND_TRIP: Duration = Duration::from_millis(5);
-/// More than one lost byte in so many means congestion.
+/// A loss of more than 1 byte in 50, or 2 %, means congestion.
 const BYTES_PER_LOST_BYTE: u64 = 50;
 /// Losses are counted over the last one or two windows, but over this many datagrams at least.
 const COUNTED_DATAGRAMS: u64 = 256;
@@ -118,7 +118,7 @@ mod tests {
 
     const DATAGRAM: u16 = 1_452;
 
-    /// Whether the window falls, once so many datagrams are acknowledged and then so many are lost.
+    /// Whether the window falls, after `acknowledged` datagrams and then `lost` ones.
     fn slows_down(is_long: bool, (acknowledged, lost): (u64, u64), persists: bool) -> bool {
         let (began, bytes) = (Instant::now(), u64::from(DATAGRAM));
         let cubic = Arc::new(CubicConfig::default()).build(began, DATAGRAM);

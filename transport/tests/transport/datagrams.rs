@@ -82,6 +82,23 @@ fn a_link_finds_the_size_that_its_path_and_both_nodes_allow() {
 }
 
 #[test]
+fn jumbo_datagrams_carry_large_frames() {
+    let runtime = runtime();
+    let path = Path::new(&runtime, [JUMBO; 2], 0);
+    path.finds(6_500 - STEP_BYTES..=6_500);
+    let arrived = || path.receiver.recorder.frames(id(1), Lane::Append).len();
+    let expected = arrived() + 32;
+    let frame = Bytes::from(vec![5; 1 << 20]);
+    for _ in 0..32 {
+        wait_until("room", || {
+            path.sender.transport.try_send(id(2), Lane::Append, frame.clone()).is_ok()
+        });
+    }
+    wait_until("all frames", || arrived() == expected);
+    assert_eq!([path.sender.refusals(), path.receiver.refusals()], [[], []]);
+}
+
+#[test]
 fn a_link_loses_no_frame_when_its_path_shrinks() {
     let runtime = runtime();
     let path = Path::new(&runtime, [JUMBO; 2], 0);

@@ -66,9 +66,9 @@ async fn readyz_for_kind(
 ) -> Result<Answer, Answer> {
     let KindState { reasons, outages } = KindState::of(&admin, &kinds, &kind)?;
     let (status, mut text) = readiness(&reasons);
-    if reasons.is_empty() && !outages.is_empty() {
+    if reasons.is_empty() && outages.count > 0 {
         text +=
-            &format!("groups that take no writes: {}; see /readyz/{kind}/writes\n", outages.len());
+            &format!("groups that take no writes: {}; see /readyz/{kind}/writes\n", outages.count);
     }
     Ok((status, text))
 }
@@ -79,8 +79,8 @@ async fn readyz_for_writes(
     Path(kind): Path<String>,
 ) -> Result<Answer, Answer> {
     let KindState { mut reasons, outages } = KindState::of(&admin, &kinds, &kind)?;
-    let more = outages.len().saturating_sub(OUTAGES_SHOWN);
-    reasons.extend(outages.into_iter().take(OUTAGES_SHOWN));
+    let more = outages.count - outages.first.len();
+    reasons.extend(outages.first);
     reasons.extend((more > 0).then(|| format!("and {more} more")));
     Ok(readiness(&reasons))
 }
@@ -100,8 +100,22 @@ fn readiness(reasons: &[String]) -> Answer {
 struct KindState {
     /// Why its clients should not come here.
     reasons: Vec<String>,
-    /// A line for each of its groups that takes no writes.
-    outages: Vec<String>,
+    outages: Outages,
+}
+
+/// The groups of a kind that take no writes.
+#[derive(Default)]
+struct Outages {
+    count: usize,
+    /// A line for each of the first.
+    first: Vec<String>,
+}
+
+impl Outages {
+    fn add(&mut self, line: impl FnOnce() -> String) {
+        self.count += 1;
+        self.first.extend((self.count <= OUTAGES_SHOWN).then(line));
+    }
 }
 
 impl KindState {
@@ -122,7 +136,7 @@ impl KindState {
             false => Some(format!("this node has no listener for {kind:?}")),
         };
         reasons.extend(refusal.filter(|why| !reasons.contains(why)));
-        if let Some(first) = groups.outages.first().filter(|_| !groups.has_readable) {
+        if let Some(first) = groups.outages.first.first().filter(|_| !groups.has_readable) {
             reasons.push(format!("no group of kind {kind:?} serves its clients; {first}"));
         }
         Ok(Self { reasons, outages: groups.outages })
@@ -134,7 +148,7 @@ impl KindState {
 struct KindGroups {
     /// The registry, the groups of other kinds, and those that no other node serves either.
     ignored: BTreeSet<GroupId>,
-    outages: Vec<String>,
+    outages: Outages,
     /// Whether one of the kind answers reads, or may: where this node's links are the cause, its own reasons say so.
     has_readable: bool,
 }
@@ -143,42 +157,55 @@ impl KindGroups {
     fn of(node: &Node, kinds: &Kinds, kind: &str) -> Self {
         let (registry, mut groups) = (node.metadata(), Self::default());
         groups.ignored.insert(REGISTRY_GROUP);
-        let is_cut_off = node.fitness().impairments().contains(&Impairment::CutOff);
-        let (mut count, mut in_doubt) = (0, Vec::new());
+        let mut of_kind = Vec::new();
         for (group, name) in names(node, &registry) {
             if kinds.of(&name) != kind {
                 groups.ignored.insert(group);
                 continue;
             }
             let outage = node.fitness().outage(group);
-            let is_unknown = outage == Some(Outage::Unknown);
-            match &outage {
-                Some(it) if is_unknown || is_cut_off && it.lacks_leader() => in_doubt.push(group),
-                Some(it) if !it.allows_reads() => groups.ignored.extend([group]),
-                _ => {}
+            let why = why_no_writes(node, &registry, group, outage.as_ref());
+            let may_be_read = |it: &Outage| *it == Outage::Unknown || it.allows_reads();
+            groups.has_readable |= why.is_none() || outage.as_ref().is_some_and(may_be_read);
+            if let Some(why) = why {
+                let title =
+                    || wording::partition_title(&registry, group).unwrap_or(name.into_owned());
+                groups.outages.add(|| format!("{}: {why}", title()));
             }
-            let may_be_read = is_unknown || outage.as_ref().is_some_and(Outage::allows_reads);
-            let why = why_no_writes(node, &registry, group, outage);
-            groups.has_readable |= may_be_read || why.is_none();
-            let title = || wording::partition_title(&registry, group).unwrap_or(name.into_owned());
-            groups.outages.extend(why.map(|why| format!("{}: {why}", title())));
-            count += 1;
+            of_kind.push((group, outage));
         }
-        // Others may serve them. But a few that nobody serves must not fail every node.
-        if 2 * in_doubt.len() <= count {
-            groups.ignored.extend(in_doubt);
+        let is_cut_off = node.fitness().impairments().contains(&Impairment::CutOff);
+        groups.ignored.extend(served_nowhere(&of_kind, is_cut_off));
+        for (topic, at) in registry.lost_partitions().filter(|(topic, _)| topic.kind() == kind) {
+            groups.outages.add(|| format!("{}/{at}: it is lost", topic.name()));
         }
-        let lost = registry.lost_partitions().filter(|(topic, _)| topic.kind() == kind);
-        groups.outages.extend(lost.map(|(topic, at)| format!("{}/{at}: it is lost", topic.name())));
         groups
     }
+}
+
+/// The groups whose clients would do no better at another node. Faulty links can hide that. Such groups are included unless they
+/// are the majority: a few that nobody serves must not fail every node.
+fn served_nowhere(groups: &[(GroupId, Option<Outage>)], is_cut_off: bool) -> Vec<GroupId> {
+    let (mut nowhere, mut in_doubt) = (Vec::new(), Vec::new());
+    for (group, outage) in groups {
+        match outage {
+            Some(Outage::Unknown) => in_doubt.push(*group),
+            Some(outage) if is_cut_off && outage.lacks_leader() => in_doubt.push(*group),
+            Some(outage) if !outage.allows_reads() => nowhere.push(*group),
+            _ => {}
+        }
+    }
+    if 2 * in_doubt.len() <= groups.len() {
+        nowhere.append(&mut in_doubt);
+    }
+    nowhere
 }
 
 fn why_no_writes(
     node: &Node,
     registry: &Registry,
     group: GroupId,
-    outage: Option<Outage>,
+    outage: Option<&Outage>,
 ) -> Option<String> {
     // An unconfirmed registry gives routes only to partitions.
     let has_route = || {
@@ -209,6 +236,19 @@ fn names<'r>(node: &Node, registry: &'r Registry) -> Vec<(GroupId, Cow<'r, str>)
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn groups_out_of_reach_count_against_a_node_once_they_are_the_majority() {
+        use Outage::{AtQuota, NoLeader, Unknown};
+        let excused = |outages: &[Option<Outage>], is_cut_off| {
+            let groups = Vec::from_iter((1..).map(GroupId::new).zip(outages.iter().cloned()));
+            Vec::from_iter(served_nowhere(&groups, is_cut_off).into_iter().map(GroupId::get))
+        };
+        assert_eq!(excused(&[Some(Unknown), None], false), [1]);
+        assert_eq!(excused(&[Some(Unknown), Some(Unknown), Some(NoLeader)], false), [3]);
+        assert_eq!(excused(&[Some(NoLeader), Some(NoLeader), Some(AtQuota)], false), [1, 2]);
+        assert_eq!(excused(&[Some(NoLeader), Some(NoLeader), None], true), [0; 0]);
+    }
 
     #[test]
     fn a_node_lives_until_a_thread_has_been_silent_for_too_long() {
