@@ -39,7 +39,7 @@ lint_scripts() {
     files '*.py' | xargs "$bin/ruff" check --no-cache --config .ci/ruff.toml
     files '*.py' ':!tests' | MYPYPATH=tests/kafka xargs "$bin/mypy" --strict --cache-dir "$CARGO_TARGET_DIR/ci/mypy"
     MYPYPATH=tests/kafka "$bin/mypy" --strict --cache-dir "$CARGO_TARGET_DIR/ci/mypy" tests/disks tests/e2e/series.py \
-        tests/kafka/{backup_cost,space,lasting,throttled,rates}.py
+        tests/costs/check.py tests/kafka/{backup_cost,space,lasting,throttled,rates}.py
     git grep --untracked -lE '^#(!.*[/ ](ba)?sh$| shellcheck shell=)' -- ':!*.md' ':!*.rs' ':!*.py' |
         xargs "$bin/shellcheck" --external-sources --source-path=SCRIPTDIR
 }
@@ -158,6 +158,11 @@ disk_faults() {
 alerts() {
     check alerts --only \
         PolyraftScrapeMissing,PolyraftNodeDown,PolyraftLogFull,PolyraftHandshakesRefused,PolyraftApplyLag,PolyraftNodeFenced
+}
+
+costs() {
+    cargo build --locked --release -p polyraft-costs
+    tests/costs/check.py "$CARGO_TARGET_DIR/release/costs"
 }
 
 tutorial() {
