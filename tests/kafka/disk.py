@@ -1,4 +1,4 @@
-"""A small disk that can be filled, or lose its power: ext4 on a loop device over a sparse file.
+"""A small disk that can be filled, slowed, or lose its power: ext4 on a loop device over a sparse file.
 
 Promise: after `cut` and `restore`, what was not synced is gone. Needs root.
 Source: EXT4_IOC_SHUTDOWN in fs/ext4/ext4.h; xfstests' `godown`.
@@ -107,6 +107,25 @@ class Disk:
 
     def _attach(self) -> None:
         subprocess.run(["mount", "-o", "loop", self.image, self.mount], check=True)
+
+
+@contextmanager
+def slow_disk(mount: Path, size_bytes: int, bytes_per_second: int) -> Iterator[Disk]:
+    """A disk that writes no faster. Needs version 1 of control groups, where the root group can limit the kernel's writeback."""
+    root = Path("/sys/fs/cgroup/blkio")
+    own = [line.split(":/")[1] for line in Path("/proc/self/cgroup").read_text().splitlines() if ":blkio:" in line]
+    require(own, f"a slow disk needs {root}")
+    with ExitStack() as stack:
+        disk = Disk(mount, size_bytes)
+        stack.callback(disk.detach)
+        device = f"{os.major(mount.stat().st_dev)}:{os.minor(mount.stat().st_dev)}"
+        # Otherwise each page would be cached twice.
+        subprocess.run(["losetup", "--direct-io=on", f"/dev/{Path('/sys/dev/block', device).resolve().name}"], check=True)
+        for group in {root, root / own[0]}:
+            limit = group / "blkio.throttle.write_bps_device"
+            limit.write_text(f"{device} {bytes_per_second}")
+            stack.callback(limit.write_text, f"{device} 0")
+        yield disk
 
 
 @contextmanager

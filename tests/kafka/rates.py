@@ -6,7 +6,10 @@ A round has new topics: a consumer follows a moderate rate, a producer writes at
 start. The first round is not counted. The figures are medians, and have no verdict.
 
 `polyraft` finds the largest datagram of its path, which on loopback is 6,500 bytes. `polyraft-1452` keeps to Ethernet's size.
-`kafka-sync` has flush.messages=1. Kafka's brokers replicate over plain TCP.
+`kafka-sync` has flush.messages=1. The brokers of `kafka-tls` replicate over TLS, and the others over plain TCP.
+Bytes written are those of the block device, so nothing else may write to it meanwhile.
+
+With --disk-rate, each server gets a loop device of that speed, which needs root. A write then includes the time to sync it.
 
 With --round-trip, the script makes a network namespace, which needs root. The servers' links then pass go/delay, in packets
 of 1,500 bytes. Clients stay on loopback.
@@ -23,21 +26,24 @@ import subprocess
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import script
 from bench import KAFKA_JVM, KAFKA_PACED_WARM_UP_S, KAFKA_SETTINGS
 from cluster import Cluster, require, wait_for
+from disk import enter_own_mounts, slow_disk
 from ports import HOST, free_ports
 from raw_client import Client
 from script import MIB, say
 from tools import HERE, KafkaBrokers, kafka_version
 
-SYSTEMS = ["polyraft", "polyraft-1452", "kafka", "kafka-sync"]
+SYSTEMS = ["polyraft", "polyraft-1452", "kafka", "kafka-tls", "kafka-sync"]
 COLUMNS = ["write MiB/s", "CPU µs/record", "read MiB/s", "p99 ms", "memory MiB", "bytes written per byte"]
 RECORD_BYTES = 1024
 REPLICAS = 3
+DISK_BYTES = 8 << 30
+SECTOR_BYTES = 512
 CLONE_NEWNET = 0x4000_0000
 # Servers listen on the first, and reach each other under the second.
 NEAR, FAR = "10.77.0.1", "10.77.0.2"
@@ -48,6 +54,7 @@ class System:
     name: str
     bootstrap: str
     pids: list[int]
+    data_folders: list[Path]
     topic_settings: dict[str, int] = field(default_factory=dict)
 
 
@@ -60,31 +67,51 @@ class Run:
     p99_ms: float
     cpu_seconds: float
     peak_bytes: int
-    written_bytes: int
 
     def mib_per_second(self) -> float:
         return self.records * RECORD_BYTES / MIB / self.seconds
 
 
-class FarBrokers(KafkaBrokers):
-    """They replicate over the long path, with socket buffers that the kernel sizes."""
+class Brokers(KafkaBrokers):
+    """They replicate over a listener of their own. The kernel sizes their socket buffers."""
 
-    def __init__(self, folder: Path, ports: list[int]) -> None:
+    def __init__(self, folder: Path, is_far: bool, has_tls: bool) -> None:
         buffers = ["socket.send", "socket.receive", "replica.socket.receive"]
+        protocol = "SSL" if has_tls else "PLAINTEXT"
         settings = {
             **KAFKA_SETTINGS,
             **{f"{name}.buffer.bytes": -1 for name in buffers},
+            **(tls_settings(folder) if has_tls else {}),
             "inter.broker.listener.name": "PEERS",
-            "listener.security.protocol.map": ",".join(f"{it}:PLAINTEXT" for it in ("PLAINTEXT", "CONTROLLER", "PEERS")),
+            "listener.security.protocol.map": f"PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,PEERS:{protocol}",
         }
-        super().__init__(folder, ports[:3], ports[3:], settings, KAFKA_JVM)
+        super().__init__(folder, free_ports(REPLICAS), free_ports(REPLICAS), settings, KAFKA_JVM)
         self.peer_ports = free_ports(REPLICAS)
+        self.peer_hosts = (NEAR, FAR) if is_far else (HOST, HOST)
 
     def _properties(self, index: int, home: Path) -> dict[str, object]:
         properties = super()._properties(index, home)
-        for key, host in (("listeners", NEAR), ("advertised.listeners", FAR)):
+        for key, host in zip(("listeners", "advertised.listeners"), self.peer_hosts, strict=True):
             properties[key] = f"{properties[key]},PEERS://{host}:{self.peer_ports[index]}"
         return properties
+
+
+def tls_settings(folder: Path) -> dict[str, object]:
+    """One self-signed certificate for all brokers."""
+    store, password = folder.with_suffix(".p12"), "benchmark"
+    flags = f"-genkeypair -keyalg EC -dname CN=broker -ext san=ip:{HOST},ip:{FAR} -storepass {password}"
+    subprocess.run(["keytool", *flags.split(), "-keystore", store], check=True, capture_output=True)
+    values = {"location": store, "password": password, "type": "PKCS12"}
+    return {f"ssl.{kind}store.{key}": value for kind in ("key", "trust") for key, value in values.items()}
+
+
+def limit_disks(homes: list[Path], options: argparse.Namespace, stack: ExitStack) -> None:
+    """With --disk-rate, makes each of these folders a link to a disk of its own."""
+    for home in homes if options.disk_rate else []:
+        home.parent.mkdir(exist_ok=True)
+        disk = stack.enter_context(slow_disk(home.with_name(f"disk-of-{home.name}"), DISK_BYTES, options.disk_rate * 10**6))
+        (disk.mount / "home").mkdir()
+        home.symlink_to(disk.mount / "home")
 
 
 @contextmanager
@@ -110,31 +137,37 @@ def start_polyraft(name: str, binary: Path, options: argparse.Namespace, folder:
     for node in cluster.nodes if options.round_trip else []:
         text = node.config_file.read_text().replace(f'address = "{HOST}:', f'address = "{FAR}:')
         node.config_file.write_text(text.replace(f'"{node.peer}"', f'"{node.peer.replace(HOST, NEAR)}"'))
+    homes = [node.data_dir for node in cluster.nodes]
+    limit_disks(homes, options, stack)
     stack.enter_context(cluster)
-    return System(name, cluster.bootstrap, [node.pid for node in cluster.nodes])
+    return System(name, cluster.bootstrap, [node.pid for node in cluster.nodes], homes)
 
 
-def start_kafka(options: argparse.Namespace, folder: Path, stack: ExitStack) -> list[System]:
-    ports, home = free_ports(6), folder / "kafka"
-    near = KafkaBrokers(home, ports[:3], ports[3:], KAFKA_SETTINGS, KAFKA_JVM)
-    brokers = stack.enter_context(FarBrokers(home, ports) if options.round_trip else near)
+def start_kafka(name: str, options: argparse.Namespace, folder: Path, stack: ExitStack) -> System:
+    homes = [folder / name / f"broker{number + 1}" for number in range(REPLICAS)]
+    limit_disks(homes, options, stack)
+    brokers = stack.enter_context(Brokers(folder / name, is_far=options.round_trip > 0, has_tls=name == "kafka-tls"))
     wait_for("three brokers", lambda: len(Client(brokers.bootstrap).brokers()) == REPLICAS)
-    pids = [process.pid for process in brokers.processes.values()]
-    plain = System("kafka", brokers.bootstrap, pids)
-    Client(plain.bootstrap).create_topic("warm-up", 12)
-    run(folder, plain, "warm-up", "-for", f"{1 if options.small else KAFKA_PACED_WARM_UP_S}s", "follow")
-    return [plain, System("kafka-sync", brokers.bootstrap, pids, {"flush.messages": 1})]
+    system = System(name, brokers.bootstrap, [process.pid for process in brokers.processes.values()], homes)
+    Client(system.bootstrap).create_topic("warm-up", 12)
+    run(folder, system, "warm-up", "-for", f"{1 if options.small else KAFKA_PACED_WARM_UP_S}s", "follow")
+    return system
 
 
-def written_bytes(pid: int) -> int:
-    lines = Path(f"/proc/{pid}/io").read_text().splitlines()
-    return next(int(line.split()[1]) for line in lines if line.startswith("write_bytes:"))
+def written_bytes(system: System) -> int:
+    """Syncs first. A process's own count would be too high: it has all of a large folio for each change of it."""
+    os.sync()
+    devices = {folder.stat().st_dev for folder in system.data_folders}
+    files = [Path(f"/sys/dev/block/{os.major(it)}:{os.minor(it)}/stat") for it in devices]
+    require(all(it.exists() for it in files), f"{system.data_folders[0]} is not on a block device: choose one with --dir")
+    return sum(int(file.read_text().split()[6]) for file in files) * SECTOR_BYTES
 
 
 def run(folder: Path, system: System, topic: str, *arguments: str) -> Run:
     # What the run before has left unwritten must not slow this one.
     os.sync()
-    cpu, written, peak = sum(map(script.cpu_seconds, system.pids)), sum(map(written_bytes, system.pids)), 0
+    cpu = sum(map(script.cpu_seconds, system.pids))
+    peak = 0
     command = [str(folder / "load"), "-brokers", system.bootstrap, "-topic", topic, *arguments]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as client:
         while client.poll() is None:
@@ -145,7 +178,6 @@ def run(folder: Path, system: System, topic: str, *arguments: str) -> Run:
             **json.loads(client.communicate()[0]),
             cpu_seconds=sum(map(script.cpu_seconds, system.pids)) - cpu,
             peak_bytes=peak,
-            written_bytes=sum(map(written_bytes, system.pids)) - written,
         )
 
 
@@ -154,13 +186,19 @@ def take_turn(options: argparse.Namespace, folder: Path, system: System, partiti
     client, topic = Client(system.bootstrap), f"{system.name}-{partitions}-{number}"
     client.create_topic(topic, partitions, system.topic_settings)
     moderate = run(folder, system, topic, "-for", f"{options.seconds / 2}s", "-rate", str(options.rate), "follow")
+    written_before = written_bytes(system)
+    began = time.monotonic()
     full = run(folder, system, topic, "-for", f"{options.seconds}s", "produce")
+    if options.disk_rate:
+        os.sync()
+        full.seconds = time.monotonic() - began
     read = run(folder, system, topic, "-records", str(moderate.records + full.records), "read")
+    written = written_bytes(system) - written_before
     client.delete_topic(topic)
     wait_until_idle(system)
     cpu_us, payload = 1e6 * full.cpu_seconds / full.records, full.records * RECORD_BYTES * REPLICAS
     memory = full.peak_bytes / MIB
-    return [full.mib_per_second(), cpu_us, read.mib_per_second(), moderate.p99_ms, memory, full.written_bytes / payload]
+    return [full.mib_per_second(), cpu_us, read.mib_per_second(), moderate.p99_ms, memory, written / payload]
 
 
 def wait_until_idle(system: System) -> None:
@@ -186,14 +224,19 @@ def measure(options: argparse.Namespace, folder: Path) -> None:
         binaries = {name: options.binary for name in names if name.startswith("polyraft")}
         binaries |= {"against": options.against} if options.against else {}
         systems = [start_polyraft(name, binary, options, folder, stack) for name, binary in binaries.items()]
-        systems += [it for it in start_kafka(options, folder, stack) if it.name in names] if has_kafka else []
+        if {"kafka", "kafka-sync"} & set(names):
+            plain = start_kafka("kafka", options, folder, stack)
+            syncing = replace(plain, name="kafka-sync", topic_settings={"flush.messages": 1})
+            systems += [it for it in (plain, syncing) if it.name in names]
+        if "kafka-tls" in names:
+            systems.append(start_kafka("kafka-tls", options, folder, stack))
         for system in systems:
             take_turn(options, folder, system, 12, -1)
         say(f"\n| partitions | system | {' | '.join(COLUMNS)} | each round's write MiB/s |\n{'|---' * 9}|")
         for count in options.partitions:
             rounds = [[take_turn(options, folder, it, count, at) for it in systems] for at in range(options.rounds)]
             for system, turns in zip(systems, zip(*rounds, strict=True), strict=True):
-                medians = " | ".join(f"{statistics.median(column):.1f}" for column in zip(*turns, strict=True))
+                medians = " | ".join(f"{statistics.median(column):.4g}" for column in zip(*turns, strict=True))
                 say(f"| {count} | {system.name} | {medians} | {', '.join(f'{turn[0]:.0f}' for turn in turns)} |")
 
 
@@ -207,6 +250,7 @@ if __name__ == "__main__":
     parser.add_argument("--rate", type=int, default=2000, help="the moderate rate, in records a second")
     parser.add_argument("--round-trip", type=float, default=0, metavar="MS", help="between the servers")
     parser.add_argument("--loss", type=float, default=0, metavar="PERCENT", help="of the packets on that path")
+    parser.add_argument("--disk-rate", type=int, default=0, metavar="MB", help="that each server's disk writes in a second")
     chosen = parser.parse_args()
     if chosen.loss and not chosen.round_trip:
         parser.error(f"--loss {chosen.loss:g} needs --round-trip")
@@ -214,4 +258,6 @@ if __name__ == "__main__":
         parser.error("--base-port is not supported: the systems take free ports")
     if chosen.small:
         chosen.rounds, chosen.seconds, chosen.rate = 1, 1, 200
+    if chosen.disk_rate:
+        enter_own_mounts()
     script.run(chosen, measure)
