@@ -527,19 +527,23 @@ impl NodeParts {
             && self.fencing.of_replica(group, cell.with_status(|status| status.replica)).is_none()
     }
 
-    /// A new machine on a group's state, behind the group's gate. `wrap` may put the machine into another one.
+    /// Calls a group's factory, which may block.
+    pub(crate) fn new_machine(&self, group: GroupId, cell: &GroupCell) -> Box<dyn StateMachine> {
+        match group {
+            REGISTRY_GROUP => Box::new(RegistryMachine::default()),
+            _ => make_machine(|| (self.machine)(group, &cell.status().name)),
+        }
+    }
+
+    /// A new machine on a group's state, behind the group's gate.
     pub(crate) fn new_executor(
         &self,
         (group, cell): (GroupId, &GroupCell),
         state: Box<dyn GroupState>,
-        wrap: impl FnOnce(Box<dyn StateMachine>) -> Box<dyn StateMachine>,
+        mut machine: Box<dyn StateMachine>,
     ) -> Executor {
-        let mut machine = match group {
-            REGISTRY_GROUP => Box::new(RegistryMachine::default()),
-            _ => make_machine(|| (self.machine)(group, &cell.status().name)),
-        };
         cell.storage.note(&mut *machine);
-        Executor::new(group, wrap(machine), state).behind_gate(self.fencing.gate(group))
+        Executor::new(group, machine, state).behind_gate(self.fencing.gate(group))
     }
 
     /// The known damage to the stores as a whole.

@@ -9,6 +9,7 @@
 //! them: both reads queue behind whatever the earlier one left with the flusher and the log writer.
 
 mod bad_entries;
+mod new_machine;
 mod own_storage;
 mod salvage;
 
@@ -27,6 +28,7 @@ use polyraft_core::raft::replica::{Replica, ReplicaConfig};
 use polyraft_core::status::GroupStatus;
 use tokio::sync::oneshot;
 
+use self::new_machine::NewMachine;
 use crate::apply::machine_lease::MachineLease;
 use crate::apply::scheduler::ApplyScheduler;
 use crate::directory::{GroupAddrs, GroupCell};
@@ -123,6 +125,7 @@ pub(crate) async fn rebuild(
     let restored = bad_entries::restore_repaired(&parts, &actors, (group, &cell), applied).await?;
     failpoint::pass(Step::GroupRestored);
     let mut replica = replica(&parts, group, restored, applied)?;
+    let machine = new_machine::make(&parts, &cell, group).await?;
     replica.track_in_sync(parts.settings.in_sync, parts.settings.tick);
     // A leader's lease may rest on the last answer of an earlier incarnation, or of a witness.
     let has_voted = cell.witness().sent_at.is_some();
@@ -134,7 +137,7 @@ pub(crate) async fn rebuild(
         return Err(RebuildError::Interrupted);
     }
     let start = GroupStart { parts, actors, cell, group, incarnation, collector };
-    start.start_actors(replica, state, clean_up);
+    start.start_actors(replica, machine, state, clean_up);
     Ok(installed)
 }
 
@@ -313,6 +316,7 @@ impl GroupStart {
     fn start_actors(
         self,
         replica: GroupReplica,
+        machine: NewMachine,
         state: Box<dyn GroupState>,
         clean_up: Option<StateFlush>,
     ) {
@@ -342,7 +346,7 @@ impl GroupStart {
             let done = applier.addr.clone().recipient();
             deliver_fact(&self.actors.flusher, Flush { flush, done });
         }
-        self.start_applier(applier, &addrs, state, &replica.status());
+        self.start_applier(applier, &addrs, machine, state, &replica.status());
         self.start_batcher(batcher, batcher_inbox, &addrs);
         self.start_group(group, group_inbox, &addrs, replica);
         let to = addrs.group.recipient();
@@ -361,6 +365,7 @@ impl GroupStart {
         &self,
         prepared: Prepared<Applier>,
         addrs: &GroupAddrs,
+        new: NewMachine,
         state: Box<dyn GroupState>,
         restored: &GroupStatus,
     ) {
@@ -380,7 +385,9 @@ impl GroupStart {
         };
         let scheduler = addrs.desk.clone();
         prepared.start(&*self.parts.spawner, Place::Shard(group), move |ctx| {
-            let executor = parts.new_executor((group, &ports.cell), state, |it| lease.lend(it));
+            let machine = lease.lend(new.machine);
+            drop(new.in_use); // The lease has taken its place.
+            let executor = parts.new_executor((group, &ports.cell), state, machine);
             let executor = executor.behind_log(last, fence);
             Applier::new(scheduler, executor, ports, guard, ctx)
         });

@@ -13,6 +13,7 @@ mod determinism;
 mod drain;
 mod error_steps;
 mod everywhere;
+mod factories;
 mod group_churn;
 mod heartbeats;
 mod large_data;

@@ -95,7 +95,8 @@ async fn check_state(
     let (for_job, cell) = (parts.clone(), cell.clone());
     parts.workers.run(Box::new(move || {
         let goes_on = || !verdict.is_closed() && !for_job.is_stopping() && is_faulted(&cell);
-        let executor = for_job.new_executor((group, &cell), state, |it| it).behind_log(last, None);
+        let machine = for_job.new_machine(group, &cell);
+        let executor = for_job.new_executor((group, &cell), state, machine).behind_log(last, None);
         let checked = read_all(executor, &cell, goes_on);
         if goes_on() {
             // An Err means that nobody waits any more.

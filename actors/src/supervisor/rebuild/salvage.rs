@@ -27,7 +27,8 @@ pub(super) async fn apply_up_to(
 ) -> Result<(), RebuildError> {
     let (state, reader) = (open_state(actors, group).await?, actors.reader.clone());
     let applied = on_worker(parts, cell, move |parts, cell| {
-        let mut executor = parts.new_executor((group, cell), state, |it| it).behind_log(last, None);
+        let machine = parts.new_machine(group, cell);
+        let mut executor = parts.new_executor((group, cell), state, machine).behind_log(last, None);
         executor.open()?;
         let first = executor.applied().next();
         let (entries, bad) = read_around(&*reader, group, first..last.next())?;

@@ -187,7 +187,9 @@ impl Executor {
     pub fn open(&mut self) -> Result<(), ApplyFault> {
         let gate = self.cursor.gate.clone();
         let opened = gate.call("open", self.applied(), || {
-            gate.set_version(self.machine.machine_version());
+            if self.machine.missing_machine_reason().is_none() {
+                gate.set_version(self.machine.machine_version());
+            }
             self.open_machine()
         });
         self.unless_damaged(opened.unwrap_or_else(|fault| Err(fault.into())))?;
