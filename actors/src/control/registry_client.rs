@@ -188,13 +188,17 @@ pub(crate) async fn follow_own(parts: &NodeParts) -> Option<()> {
 /// Brings it as far as the newest replica that a peer has. Without a quorum this node's own replica gets no entries, and proposals to
 /// partitions need their topics' latest minimums. What a replica has applied is committed.
 pub(crate) async fn follow_peers(parts: &NodeParts) {
-    if parts.cluster_version() < WITH_SESSIONS {
+    let mut peers = parts.peers();
+    peers.retain(|node| parts.transport.contact(*node) == Contact::Connected);
+    if peers.is_empty() {
         return;
     }
-    let map = parts.cluster.map();
-    let is_connected = |node: &NodeId| parts.transport.contact(*node) == Contact::Connected;
-    let peers = map.holders().filter(|node| *node != parts.node).filter(is_connected);
-    join_all(peers.map(|peer| follow_peer(parts, peer))).await;
+    if parts.cluster_version() >= WITH_SESSIONS {
+        let map = parts.cluster.map();
+        let holders = map.holders().filter(|node| peers.contains(node));
+        join_all(holders.map(|peer| follow_peer(parts, peer))).await;
+    }
+    parts.directory.policies.note_peers_asked();
 }
 
 async fn follow_peer(parts: &NodeParts, peer: NodeId) -> Option<()> {

@@ -25,8 +25,16 @@ struct Known {
     minimums: BTreeMap<TopicId, u8>,
     /// Until a quorum has confirmed the registry, a topic that it lacks may be newer than it.
     is_confirmed: bool,
+    /// Whether the peers in reach were asked for their replicas of the registry, and there were some.
+    has_asked_peers: bool,
     /// Of connected peers: the failure domains not shared with this node, then the round trip.
     distances: BTreeMap<NodeId, (usize, u64)>,
+}
+
+impl Known {
+    fn minimum(&self, topic: TopicId) -> Option<u8> {
+        self.minimums.get(&topic).copied().or(self.is_confirmed.then_some(0))
+    }
 }
 
 impl Policies {
@@ -64,6 +72,10 @@ impl Policies {
         self.write().is_confirmed = true;
     }
 
+    pub(crate) fn note_peers_asked(&self) {
+        self.write().has_asked_peers = true;
+    }
+
     /// Measures the distances from a node with the labels `own`.
     pub(crate) fn measure(&self, own: &NodeLabels, links: &[LinkStatus]) {
         let topology = self.topology();
@@ -81,8 +93,20 @@ impl Policies {
 
     /// `None` until this node has read of the topic; 0 for a deleted topic.
     pub(crate) fn min_in_sync(&self, topic: TopicId) -> Option<u8> {
+        self.read().minimum(topic)
+    }
+
+    /// The same for a proposal. After a start a peer may know a higher minimum, so it waits for those, unless its group `is_alone` here.
+    pub(crate) fn min_for_write(
+        &self,
+        topic: TopicId,
+        is_alone: impl FnOnce() -> bool,
+    ) -> Option<u8> {
         let known = self.read();
-        known.minimums.get(&topic).copied().or(known.is_confirmed.then_some(0))
+        let (minimum, is_current) =
+            (known.minimum(topic), known.is_confirmed || known.has_asked_peers);
+        drop(known);
+        minimum.filter(|_| is_current || is_alone())
     }
 
     /// The nearest other node whose replica is in sync; of equally near ones, the leader.

@@ -14,6 +14,7 @@
 mod applying;
 mod facts;
 mod replacing;
+mod topics;
 mod verdicts;
 
 use std::collections::{BTreeMap, BTreeSet};

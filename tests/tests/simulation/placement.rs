@@ -106,17 +106,71 @@ fn a_node_learns_a_topics_minimum_without_the_registrys_quorum() {
                 cluster.crash_node(id).await;
             }
             tokio::time::sleep(DEADLINE).await;
+            cluster.node(4).transport.set_delay(Duration::from_millis(80));
             cluster.restart(5, remains);
             let node = cluster.node(5).started().await;
-            let partition = || node.partition(&topic, 0);
-            let in_sync = || Some(partition()?.leadership()?.in_sync().count());
-            wait_until("the partition's replicas", DEADLINE, || in_sync() == Some(2)).await;
+            let partition = || Some(node.partition(&topic, 0)?.with_deadline(DEADLINE));
+            wait_until("its own registry", DEADLINE, || partition().is_some()).await;
             let outcome = partition().unwrap().propose(command(1)).await;
             let is_refused = matches!(outcome, Err(ProposeError::NotEnoughReplicas { .. }));
             assert!(if after == 3 { is_refused } else { outcome.is_ok() }, "{outcome:?}");
             cluster.stop().await;
         });
     }
+}
+
+/// Node 5 has read the changes from node 4, but its own replica of the registry lacks them.
+#[test]
+fn a_recovery_keeps_the_changes_of_topics_that_its_node_has_read() {
+    simulate(async {
+        let mut cluster = start("aaaaa").await;
+        let node = cluster.node(4).api.clone();
+        let create = |name| node.create_topic(spec(name).pin(0, [3, 4, 5].map(NodeId::new)));
+        let [altered, deleted] = [create("a").await.unwrap(), create("d").await.unwrap()];
+        tokio::time::sleep(DEADLINE).await;
+        let remains = cluster.crash_node(5).await;
+        let mut config = altered.config().clone();
+        config.min_in_sync = Some(3);
+        node.alter_topic(altered.id(), altered.epoch(), config).await.unwrap();
+        node.delete_topic(deleted.id(), deleted.epoch()).await.unwrap();
+        drop(node);
+        for id in 1..=3 {
+            cluster.crash_node(id).await;
+        }
+        tokio::time::sleep(DEADLINE).await;
+        cluster.restart(5, remains);
+        tokio::time::sleep(DEADLINE).await;
+        cluster.crash_node(4).await;
+        tokio::time::sleep(DEADLINE).await;
+        let survivor = &cluster.node(5).api;
+        let plan = survivor.plan_recovery((1..=4).map(NodeId::new), []).await.unwrap();
+        survivor.recover(&plan).await.unwrap();
+        let registry = survivor.read_metadata().await.unwrap();
+        assert_eq!(
+            Vec::from_iter(registry.topics().map(|it| (it.name(), it.min_in_sync()))),
+            [("a", 3)]
+        );
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn two_survivors_of_five_take_writes_after_a_recovery() {
+    simulate(async {
+        let mut cluster = start("aaaaa").await;
+        let topic = cluster.node(5).api.create_topic(spec("t").voters(5)).await.unwrap();
+        tokio::time::sleep(DEADLINE).await;
+        for id in 1..=3 {
+            cluster.crash_node(id).await;
+        }
+        tokio::time::sleep(DEADLINE).await;
+        let survivor = &cluster.node(5).api;
+        let plan = survivor.plan_recovery((1..=3).map(NodeId::new), []).await.unwrap();
+        survivor.recover(&plan).await.unwrap();
+        tokio::time::sleep(DEADLINE).await;
+        survivor.partition(&topic, 0).unwrap().propose(command(1)).await.unwrap();
+        cluster.stop().await;
+    });
 }
 
 #[test]

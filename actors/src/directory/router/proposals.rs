@@ -107,7 +107,12 @@ impl GroupRouter {
             Found::Remote(remote) => remote.topic,
         };
         if let Some(topic) = topic.filter(|_| !self.ignores_topic_minimum) {
-            let minimum = self.directory.policies.min_in_sync(topic);
+            let is_alone = || {
+                self.cell().is_some_and(|cell| {
+                    cell.with_status(|it| it.configuration.voters == [it.replica])
+                })
+            };
+            let minimum = self.directory.policies.min_for_write(topic, is_alone);
             let minimum = minimum.ok_or(ProposeError::Expired { group, deadline })?;
             return Ok(Condition { min_in_sync: condition.min_in_sync.max(minimum), ..condition });
         }

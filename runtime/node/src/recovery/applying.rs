@@ -24,7 +24,7 @@ use polyraft_core::maintenance::proto::{Directory, GiveUp, Recover};
 
 use super::facts::{Facts, highest, nothing_to_recover};
 use super::verdicts::Verdicts;
-use super::{Fate, GroupRecovery, RecoveryPlan, Survivor};
+use super::{Fate, GroupRecovery, RecoveryPlan, Survivor, topics};
 use crate::backup::transfer::each;
 use crate::node::Node;
 
@@ -61,6 +61,8 @@ pub(super) async fn apply(node: &Node, plan: &RecoveryPlan) -> Outcome<RecoveryP
     let (facts, left) = left_of(node, plan, &mut verdicts).await?;
     recover_registry(node, &facts, &left).await?;
     let registry = record_versions(node, &left).await?;
+    // Before the groups serve: an old minimum or retention must not apply to them.
+    topics::repeat_changes(node, &facts.registry, &registry).await;
     let groups = left.groups.iter().filter(|it| it.group != REGISTRY_GROUP.get());
     let steps = groups.filter_map(|GroupRecovery { group, title, fate }| {
         let Fate::Recovered(survivor) = fate else { return None };

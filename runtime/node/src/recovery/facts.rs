@@ -39,7 +39,7 @@ impl Candidate {
 
 pub(super) struct Facts {
     /// However old; empty if the cluster has none.
-    registry: Arc<Registry>,
+    pub registry: Arc<Registry>,
     pub dead: Dead,
     /// Whether they were gathered to apply a plan.
     pub is_planned: bool,

@@ -96,8 +96,8 @@ impl Led<'_> {
     ///
     /// - Every desired replica has caught up: these, unless more nodes are still to join a growing group. Old voters
     ///   keep the places of nodes that have never started.
-    /// - A growing group takes in as many as leave it with an odd number of voters. A single voter takes a second alone if all
-    ///   others are down or out of service, and the group was restored or takes no writes without it.
+    /// - A growing group takes in as many as leave it with an odd number of voters. It takes an even number if all others
+    ///   are down, given up or out of service, and it takes no writes with fewer, or was restored to a single voter.
     /// - A group that loses voters waits for all new ones. Meanwhile a lost voter makes way for its successor.
     fn target(
         &self,
@@ -128,10 +128,10 @@ impl Led<'_> {
         let len = voters.len() + ready.len();
         let running = desired.iter().filter(|replica| self.progress.contains_key(replica)).count();
         let topic = self.registry.partition_of(self.group);
-        let needs_second = self.registry.restored_from(self.group).1.is_some()
-            || desired.len() > running && topic.is_some_and(|(it, _)| it.min_in_sync() == 2);
-        let ends_single_copy = len == 2 && running == 2 && needs_second;
-        let count = if len % 2 == 1 || ends_single_copy {
+        let is_restored = self.registry.restored_from(self.group).1.is_some();
+        let is_minimum = topic.is_some_and(|(it, _)| usize::from(it.min_in_sync()) == len);
+        let needs_all = is_restored && len == 2 || is_minimum && self.voters_asked() > running;
+        let count = if len % 2 == 1 || len == running && needs_all {
             ready.len()
         } else {
             ready.len().saturating_sub(1)
