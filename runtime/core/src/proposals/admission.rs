@@ -18,7 +18,7 @@
 //! once, not when it ends.
 //!
 //! Promise: nothing is refused unless a batch took, or is taking, more than half of its deadline; what
-//! has nothing ahead of it never is. Congestion ends with a batch that took less than an eighth.
+//! has nothing ahead of it never is. Congestion ends with a batch that took less than an eighth, or after [`IDLE_MAX`] without one.
 //!
 //! Batches are taken to be decided in the order in which they were cut. A few that are not, when
 //! leadership changes, make the pace wrong for a slot.
@@ -34,6 +34,8 @@ use crate::time::Moment;
 
 /// Busy time after which the pace is renewed.
 const PACE_SLOT: Duration = Duration::from_millis(100);
+/// After this long with nothing in flight, the pace is forgotten: it may be that of a fault which has ended.
+const IDLE_MAX: Duration = Duration::from_secs(2);
 /// A unit may expect to take this share of its deadline, as a divisor; a batch that took more is late.
 const LATE_SHARE: u32 = 2;
 /// A batch that took less than this share of its deadline, as a divisor, ends congestion.
@@ -85,6 +87,9 @@ impl Admission {
 
     /// A batch was cut.
     pub(crate) fn on_cut(&mut self, now: Moment, commands: usize, oldest: Oldest) {
+        if self.is_outdated(now) {
+            (self.congested, self.pace) = (false, Duration::ZERO);
+        }
         self.in_flight_commands += commands;
         self.in_flight.push_back(InFlight { cut: now, commands, oldest });
     }
@@ -115,7 +120,7 @@ impl Admission {
         let Some(deadline) = deadline else { return true };
         let first = self.in_flight.front();
         let is_late = first.is_some_and(|first| first.oldest.has_used(LATE_SHARE, now));
-        if !self.congested && !is_late {
+        if !self.congested && !is_late || self.is_outdated(now) {
             return true;
         }
         let of_first = first.map(|first| per_command(self.in_service(now), first.commands));
@@ -127,6 +132,10 @@ impl Admission {
     /// Commands ahead of a unit behind this many `queued` ones.
     pub(crate) fn ahead(&self, queued: usize) -> usize {
         queued + self.in_flight_commands
+    }
+
+    fn is_outdated(&self, now: Moment) -> bool {
+        self.congested && self.in_flight.is_empty() && now.since(self.last_decided) >= IDLE_MAX
     }
 
     /// How long the earliest batch has been the earliest.
@@ -204,6 +213,16 @@ mod tests {
         admission.on_decided(at(4_000));
         assert!(admission.is_congested());
         assert!(admission.admits(at(4_000), Some(at(4_001)), 0));
+    }
+
+    #[test]
+    fn congestion_ends_while_nothing_is_in_flight() {
+        let mut admission = congested();
+        admission.on_decided(at(20_000));
+        assert!(!admits(&admission, 21_999, 100));
+        assert!(admits(&admission, 22_000, 100));
+        admission.on_cut(at(22_000), 100, pushed(22_000));
+        assert!(admits(&admission, 22_001, 100));
     }
 
     #[test]
