@@ -8,7 +8,7 @@
 //! An operator goes on to the next node when this one is ready. So a node is not ready before its votes count.
 //!
 //! Promise: a replica that is moved here, or away, does not make a node unready. Nor do faulty links, if every node has as many
-//! and this one still serves.
+//! and this one still serves. The same holds for stuck replicas.
 
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
@@ -25,6 +25,7 @@ use polyraft_core::status::{GroupStatus, Health, Role};
 
 use crate::control::{first_nodes, lone_start, registry_client};
 use crate::directory::bypass::Bypass;
+use crate::directory::fitness::voter_nodes;
 use crate::directory::{Directory, GroupCell};
 use crate::disk::log_writer_progress::STALL_MAX;
 use crate::node::node_parts::NodeParts;
@@ -154,13 +155,28 @@ fn replica_trouble(
     is_worse: bool,
 ) -> Option<String> {
     let is_cut_off = parts.is_cut_off_from(id);
-    let stuck = cell.bypass.get().filter(|it| it.is_stuck());
+    let stuck = cell
+        .bypass
+        .get()
+        .filter(|it| it.is_stuck() && !are_all_stuck_and_serving(parts, (id, cell)));
     let bypass = stuck.or((is_cut_off && is_worse).then_some(Bypass::SlowLink));
     let has_detour = is_cut_off && bypass.is_none() && parts.is_served_by_detour(id);
     cell.with_status(|status| match status.health {
         Health::Healthy if has_detour => None,
         _ => trouble(status, is_new_ignored).or(bypass.map(|it| it.to_string())),
     })
+}
+
+/// Whether the group goes on, and all its other voters' nodes bypass some replica too. A load balancer would then have none left.
+fn are_all_stuck_and_serving(parts: &NodeParts, (id, cell): (GroupId, &GroupCell)) -> bool {
+    let voters = cell.with_status(|status| voter_nodes(&status.configuration));
+    let does_better = |node: &NodeId| {
+        let conditions = parts.directory.fitness.conditions();
+        conditions.reaches(*node) && conditions.keeps_up(*node)
+    };
+    let is_led_elsewhere =
+        parts.directory.leaders.of(id).is_some_and(|led| led.leader != parts.node);
+    is_led_elsewhere && parts.commits(id) && !voters.iter().any(does_better)
 }
 
 /// A line for each group that this node's callers use without a replica here, and that its own links keep from them. A group

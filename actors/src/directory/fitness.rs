@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use polyraft_core::cluster::clocks::{self, Clocks};
 use polyraft_core::cluster::fitness::{Conditions, Impairment, NodeCondition, Obstacle};
@@ -20,6 +21,8 @@ use super::GroupCell;
 
 /// The trusted offset before the clocks were first compared.
 const UNKNOWN: i64 = i64::MIN;
+/// Long enough for the leadership to pass all other voters and return, and shorter than the alert waits.
+const FAILING_DUTY_SHOWN: Duration = Duration::from_secs(270);
 
 /// The leader and its term that the last read by a detour has named; `None` if that read has failed.
 type DetourReads = BTreeMap<GroupId, Option<(NodeId, Term)>>;
@@ -37,7 +40,10 @@ pub struct FitnessTable {
     stuck_replicas: AtomicUsize,
     space: Mutex<SpaceLeft>,
     detour_reads: Mutex<DetourReads>,
-    refusals: Mutex<BTreeMap<String, String>>,
+    /// By kind, and by who has given the reason.
+    refusals: Mutex<BTreeMap<(String, String), String>>,
+    /// When a duty was last found to fail for long.
+    duty_failed_at: Mutex<Option<Moment>>,
     /// The node has just started on a nearly full disk. Its partitions take no entries until it knows which ones may.
     pub holds_entries_back: AtomicBool,
     /// From the last review of the conditions, for each call.
@@ -103,6 +109,10 @@ impl FitnessTable {
         impairments.extend(self.clocks().error_ms().map(Impairment::wrong_clock));
         let stuck = self.stuck_replicas.load(Relaxed);
         impairments.extend((stuck > 0).then(|| Impairment::stuck_replicas(stuck)));
+        let now = self.conditions().reviewed_at();
+        let failed_at = *self.duty_failed_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_recent = failed_at.is_some_and(|at| now.since(at) < FAILING_DUTY_SHOWN);
+        impairments.extend(is_recent.then_some(Impairment::FailingDuty));
         impairments
     }
 
@@ -111,21 +121,29 @@ impl FitnessTable {
         self.space.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes why the service of `kind` refuses all its clients here, or that it does so no longer.
-    pub fn set_refusal(&self, kind: &str, why: Option<&str>) {
+    /// Notes why the service of `kind` refuses all its clients here, or that it does so no longer. Each `source` has a reason of its own.
+    pub fn set_refusal(&self, kind: &str, source: &str, why: Option<&str>) {
         let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+        let key = (kind.to_owned(), source.to_owned());
         let before = match why {
-            Some(why) => refusals.insert(kind.to_owned(), why.to_owned()),
-            None => refusals.remove(kind),
+            Some(why) => refusals.insert(key, why.to_owned()),
+            None => refusals.remove(&key),
         };
         if before.is_some() != why.is_some() {
-            self.conditions().set_obstacle(kind, Obstacle::NoListener, why.is_some());
+            let is_refusing = refusals.keys().any(|(of, _)| of == kind);
+            self.conditions().set_obstacle(kind, Obstacle::NoListener, is_refusing);
         }
     }
 
-    /// Why services refuse all their clients here, by kind.
+    /// Why services refuse all their clients here: one reason for each kind.
     pub fn refusals(&self) -> BTreeMap<String, String> {
-        self.refusals.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        let refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+        refusals.iter().map(|((kind, _), why)| (kind.clone(), why.clone())).collect()
+    }
+
+    /// A leader's duty has failed for long.
+    pub fn note_failing_duty(&self, now: Moment) {
+        *self.duty_failed_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(now);
     }
 
     pub(crate) fn detour_reads(&self) -> MutexGuard<'_, DetourReads> {

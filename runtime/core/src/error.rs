@@ -264,7 +264,9 @@ impl ProposeError {
 #[non_exhaustive]
 pub enum ReadError {
     /// No leader confirmed the read in time.
-    #[error("group {group}: no leader confirmed the read within {deadline:?}")]
+    #[error(
+        "group {group}: no leader confirmed the read within {deadline:?}, or its machine was busy"
+    )]
     TimedOut {
         /// The group.
         group: GroupId,
@@ -427,7 +429,10 @@ mod tests {
     #[test]
     fn a_read_that_nobody_confirmed_says_for_how_long() {
         let error = ReadError::TimedOut { group: GROUP, deadline: DEADLINE };
-        assert_eq!(error.to_string(), "group 4: no leader confirmed the read within 1.5s");
+        assert_eq!(
+            error.to_string(),
+            "group 4: no leader confirmed the read within 1.5s, or its machine was busy"
+        );
     }
 
     #[test]

@@ -487,6 +487,7 @@ async fn the_routes_are_there_for_the_token_alone_and_only_with_chaos() {
 async fn a_fault_with_a_length_ends_by_itself(address: &str, fault: &str) {
     let (status, text) = ask(address, "POST /chaos/faults?for=soon", TOKEN, fault).await;
     assert!(status == 400 && text.starts_with(r#"for = "soon""#), "{status} {text}");
+    assert_eq!(ask(address, "POST /chaos/faults?fro=1s", TOKEN, fault).await.0, 400);
     for request in ["POST /chaos/faults?for=1h", "POST /chaos/faults?for=10ms"] {
         assert_eq!(ask(address, request, TOKEN, fault).await.0, 200);
     }

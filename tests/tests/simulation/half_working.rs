@@ -8,6 +8,8 @@ use polyraft::{Bytes, GroupHandle, GroupId, Impairment, NodeId, Outage};
 use polyraft_actors::disk::log_writer_progress::RECENT_WRITES;
 use polyraft_actors::runtime::guard::KillMode;
 use polyraft_actors::runtime::mailbox::{ActorKind, MAILBOXES};
+use polyraft_actors::runtime::stall::Stall;
+use polyraft_actors::supervisor::actor_target::{ActorTarget, Disturbance};
 use polyraft_core::cluster::cluster_version::NEWEST;
 use polyraft_core::mutation::Mutation;
 use polyraft_core::ports::Lane;
@@ -349,6 +351,29 @@ fn machines_that_hang_on_all_replicas_are_an_outage() {
                 assert_eq!(matches!(outage, Some(Outage::NotApplying { .. })), hangs, "{outage:?}");
             }
         }
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn nodes_stay_ready_if_each_has_a_stuck_replica_and_all_groups_go_on() {
+    simulate(async {
+        let (cluster, _) = start().await;
+        let mut stalls = Vec::new();
+        for id in 1..=3 {
+            let (node, name) = (cluster.node(id), format!("stuck-on-{id}"));
+            let group = node.api.add_group(&name, [1, 2, 3].map(NodeId::new)).await.unwrap();
+            sleep(SETTLED).await;
+            let (stall, lasts, ..) = Stall::new(10 * DEADLINE);
+            let applier = ActorTarget::OfGroup(ActorKind::Applier, group);
+            stalls.push((lasts, applier.disturb(&node.parts, Disturbance::Stall(stall)).unwrap()));
+            node.group(group).with_deadline(DEADLINE).propose(command(1)).await.unwrap();
+            sleep(2 * SETTLED).await;
+            assert!(node.cell(group).is_bypassed(), "{id}");
+            let unready = cluster.nodes.iter().filter(|it| !it.api.unready().is_empty());
+            assert_eq!(unready.count() as u64, id % 3);
+        }
+        drop(stalls);
         cluster.stop().await;
     });
 }

@@ -13,8 +13,9 @@ use std::time::Duration;
 use polyraft::backup::{self, BackupOptions, RestoreOptions};
 use polyraft::typed::{self, CallError, Format, Json, Machine, Typed};
 use polyraft::{
-    ApplyContext, ApplyError, GroupSpec, Health, KEY_PARTITIONS_SETTING, MetadataError, NoMachine,
-    Node, NodeId, Role, State, StateMachine, TopicConfig, TopicError, TopicHandle, TopicSpec,
+    ApplyContext, ApplyError, GroupSpec, Health, Impairment, KEY_PARTITIONS_SETTING, MetadataError,
+    NoMachine, Node, NodeId, ReplicaError, Role, State, StateMachine, TopicConfig, TopicError,
+    TopicHandle, TopicSpec,
 };
 use polyraft_tests::harness::memory_node::{
     MemoryCluster, MemoryOptions, Threads, settings, simulate, wait_until,
@@ -309,6 +310,71 @@ fn a_group_without_a_machine_is_faulted_with_the_reason_and_can_be_deleted() {
             wait_until(reason, DEADLINE, is_faulted).await;
             delete(&node).await;
             wait_until("the deletion", DEADLINE, || node.groups().is_empty()).await;
+        }
+        cluster.stop().await;
+    });
+}
+
+/// Node 1 leads the only partition, and its duty ends as `ending` does. Returns once another node has run the duty.
+async fn lose_duty(nodes: &[Node; 3], ending: fn() -> &'static str) -> TopicHandle {
+    let topics = ensure_everywhere(nodes, stock(1).pin(0, [1, 2, 3].map(NodeId::new))).await;
+    sleep(DEADLINE).await;
+    assert_eq!(topics[0].partition(0).expect("it exists").status().role, Role::Leader);
+    let is_done = Rc::new(Cell::new(false));
+    let run = |(at, topic): (usize, &TopicHandle)| {
+        let (topic, is_done) = (topic.clone(), is_done.clone());
+        actix::spawn(async move {
+            let duty = async |_, _| {
+                is_done.set(is_done.get() || at > 0);
+                if at == 0 { Err(ending().into()) } else { Ok(()) }
+            };
+            topic.lead(duty).await;
+        })
+    };
+    let duties = Vec::from_iter(topics.iter().enumerate().map(run));
+    wait_until("the duty on another node", DEADLINE, || is_done.get()).await;
+    duties.iter().for_each(|duty| duty.abort());
+    topics[0].clone()
+}
+
+#[test]
+fn a_duty_that_keeps_failing_is_reported_and_moves() {
+    simulate(async {
+        let (cluster, nodes) = start().await;
+        lose_duty(&nodes, || "no route to the mail server").await;
+        let impairments = || nodes[0].fitness().impairments();
+        assert_eq!(impairments(), [Impairment::FailingDuty]);
+        wait_until("its end", 4 * DEADLINE, || impairments().is_empty()).await;
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_node_whose_duties_have_panicked_refuses_clients_until_they_run_again() {
+    simulate(async {
+        let (cluster, nodes) = start().await;
+        let topic = lose_duty(&nodes, || panic!("out of stamps")).await;
+        let fitness = nodes[0].fitness();
+        fitness.set_refusal("stock", Some("a reason of the service's own"));
+        fitness.set_refusal("stock", None);
+        assert_eq!(nodes[0].unready(), [r#"a duty of topic "stock" has panicked: out of stamps"#]);
+        assert!(!fitness.obstacles("stock").is_empty());
+        tokio::time::timeout(DEADLINE, topic.lead(|_, _| pending())).await.unwrap_err();
+        assert_eq!((fitness.refusal("stock"), fitness.obstacles("stock")), (None, vec![]));
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_replica_without_a_machine_has_no_version() {
+    simulate(async {
+        let (cluster, nodes) = start().await;
+        for kind in ["refused", "mistyped"] {
+            let topic = nodes[0].create_topic(TopicSpec::new(kind, kind)).await.unwrap();
+            sleep(DEADLINE).await;
+            let group = nodes[0].metadata().partition(&topic, 0).unwrap();
+            let version = nodes[0].machine_version(group).await;
+            assert_eq!(version, Err(ReplicaError::NotOpen(NodeId::new(1))), "{kind}");
         }
         cluster.stop().await;
     });

@@ -129,6 +129,8 @@ pub enum Impairment {
         /// How many.
         count: usize,
     },
+    /// Within the last minutes, the duty of a partition that it led has failed for 30 s.
+    FailingDuty,
     /// Groups of one kind meet an obstacle here.
     #[non_exhaustive]
     Obstacle {
@@ -662,6 +664,7 @@ impl Impairment {
         "slow_link",
         "wrong_clock",
         "stuck_replicas",
+        "failing_duty",
         "low_space",
         "no_listener",
     ];
@@ -676,6 +679,7 @@ impl Impairment {
             Self::SlowLink { .. } => "slow_link",
             Self::WrongClock { .. } => "wrong_clock",
             Self::StuckReplicas { .. } => "stuck_replicas",
+            Self::FailingDuty => "failing_duty",
             Self::Obstacle { obstacle: Obstacle::NoListener, .. } => "no_listener",
             Self::Obstacle { .. } => "low_space",
         }
@@ -719,6 +723,7 @@ impl fmt::Display for Impairment {
             Self::StuckReplicas { count } => {
                 write!(f, "replicas here are stuck: {count}")
             }
+            Self::FailingDuty => f.write_str("a leader's duty has kept failing here: see the log"),
             Self::Obstacle { kind, obstacle } => match obstacle {
                 Obstacle::LowSpace if kind.is_empty() => {
                     f.write_str("the disk is too full for new data")

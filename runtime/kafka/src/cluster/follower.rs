@@ -23,6 +23,7 @@ impl Cluster {
             self.publish(),
             self.renew_users(),
             self.warn_of_mismatches(),
+            self.report_missing_topics(),
             self.report_obstacles()
         );
     }

@@ -1,7 +1,7 @@
 //! Obstacles: tells the runtime when this node can serve no client of Kafka's.
 //!
 //! Clients must reach the leaders of partitions and of consumer groups. So a node should lead none if it has no listener, or has not
-//! read the brokers and users since its start.
+//! read the brokers and users since its start. Nor is a client served whose internal topic cannot be created.
 
 use std::time::Duration;
 
@@ -36,6 +36,25 @@ impl Cluster {
         KINDS.iter().for_each(|kind| fitness.set_refusal(kind, None));
     }
 
+    /// The first client has the internal topics created, which needs the registry's quorum. Never returns.
+    pub(super) async fn report_missing_topics(&self) {
+        sleep(READY_MAX).await;
+        let why = "Kafka's internal topics cannot be created: no quorum of the registry answers";
+        loop {
+            let has_listener = !self.own.borrow().host.is_empty();
+            let is_blocked =
+                has_listener && self.node.has_registry() && !self.has_recent_registry();
+            let lacks_shared = is_blocked && !self.has_shared_topic();
+            let lacks_groups = is_blocked && self.existing_groups_topic().is_none();
+            for (kind, lacks) in
+                [(PARTITION_KIND, lacks_shared), (GROUPS_KIND, lacks_shared || lacks_groups)]
+            {
+                self.node.fitness().set_refusal_by("internal topics", kind, lacks.then_some(why));
+            }
+            sleep(if is_blocked { POLL } else { 4 * POLL }).await;
+        }
+    }
+
     /// Never returns.
     async fn report_refusals(&self) {
         let (mut began, mut reported) = (Instant::now(), None);
@@ -63,10 +82,21 @@ mod tests {
     use polyraft::backup::BackupOptions;
     use polyraft::{Change, LocalCluster, NodeId, TopicSpec};
 
-    use super::super::testing::until;
+    use super::super::testing::{TestCluster, until};
     use super::super::{CLUSTER_KIND, ClusterMachine};
     use super::*;
     use crate::settings::KafkaSettings;
+
+    #[tokio::test]
+    async fn a_kind_whose_internal_topic_cannot_be_created_is_refused() {
+        let mut cluster = TestCluster::start(2, |_, _| Box::new(ClusterMachine)).await;
+        let node = cluster.local.node(1).clone();
+        cluster.lose_quorum().await;
+        until(async || node.fitness().refusal(GROUPS_KIND)).await;
+        assert_eq!(node.fitness().refusal(PARTITION_KIND), None, "producers have their topic");
+        cluster.local.restart(2).await.unwrap();
+        until(async || node.fitness().refusal(GROUPS_KIND).is_none().then_some(())).await;
+    }
 
     /// Goal: a node that cannot learn the brokers says so, and is unready while another one may serve. Method: the only
     /// replica of the shared state is given up before the service starts.

@@ -47,6 +47,11 @@ impl Fitness<'_> {
         readiness::unready_except(self.parts, ignored)
     }
 
+    /// How long this node has run. At first it knows little of the others.
+    pub fn uptime(self) -> Duration {
+        self.parts.clock.now().since_start()
+    }
+
     /// The pairs of running nodes, ascending, whose links have been broken or slow for an election timeout, as far as one of
     /// them has told this node.
     pub fn faulty_links(self) -> Vec<(NodeId, NodeId)> {
@@ -113,10 +118,15 @@ impl Fitness<'_> {
     /// [`Obstacle::NoListener`] until it ends. [`Node::unready`] has the reason while a peer that has run for 15 s lacks that obstacle. If no node
     /// does better, a load balancer must keep them all for the other services.
     pub fn set_refusal(self, kind: &str, why: Option<&str>) {
-        self.parts.directory.fitness.set_refusal(kind, why);
+        self.set_refusal_by("", kind, why);
     }
 
-    /// The reason last given to [`Self::set_refusal`], whether or not a peer does better.
+    /// As [`Self::set_refusal`], for one of several parts of a process. The refusal lasts while any `source` has a reason.
+    pub fn set_refusal_by(self, source: &str, kind: &str, why: Option<&str>) {
+        self.parts.directory.fitness.set_refusal(kind, source, why);
+    }
+
+    /// A reason that was given to [`Self::set_refusal`] and still holds, whether or not a peer does better.
     pub fn refusal(self, kind: &str) -> Option<String> {
         self.parts.directory.fitness.refusals().get(kind).cloned()
     }

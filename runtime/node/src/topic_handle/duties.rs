@@ -8,12 +8,13 @@
 
 use std::collections::BTreeSet;
 use std::error::Error;
+use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use polyraft_core::cluster::topic::{PartitionName, TopicId};
-use polyraft_core::error::with_causes;
+use polyraft_core::error::{panic_text, with_causes};
 use polyraft_core::ids::{GroupId, Term};
 use polyraft_core::status::{GroupEvent, GroupStatus, Role};
 use tokio::sync::broadcast::error::RecvError;
@@ -28,6 +29,9 @@ const TOPIC_POLL: Duration = Duration::from_secs(1);
 /// After a duty's first error. It doubles with each further one.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(100);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
+/// A duty that has failed this many times in a row, and for this long, is passed to another voter.
+const FAILURES_MAX: u32 = 5;
+const FAILING_MAX: Duration = Duration::from_secs(30);
 
 /// One term in which this node leads a partition.
 struct Led {
@@ -43,13 +47,17 @@ impl TopicHandle {
     /// logged, it is called again in 0.1 to 5 s. After `Ok` it is not called before the next term. Added and restored partitions
     /// are included. A topic of this name that does not fit the handle gets no duties.
     ///
+    /// After five errors in a row and 30 s, the node reports [`Impairment::FailingDuty`](crate::Impairment::FailingDuty), and the
+    /// next voter in sync gets the leadership. A call that has run for 30 s begins a new row.
+    ///
     /// All duties run within this future, so they may borrow, and must not block.
     ///
     /// # Cancellation
     /// Dropping the future drops all duties.
     ///
     /// # Panics
-    /// If a duty does.
+    /// If a duty does. If the process survives that, the node [refuses](crate::Fitness::set_refusal) the clients of the topic's
+    /// kind, and gives up its leaderships, until this is called again.
     ///
     /// # Examples
     /// ```
@@ -64,6 +72,20 @@ impl TopicHandle {
     /// # }
     /// ```
     pub async fn lead<F>(&self, duty: impl Fn(LeaderGuard, u32) -> F)
+    where
+        F: Future<Output = Result<(), Box<dyn Error + Send + Sync>>>,
+    {
+        let source = format!("duties of {}", self.name);
+        self.node.fitness().set_refusal_by(&source, &self.kind, None);
+        if let Err(panic) = AssertUnwindSafe(self.run_duties(duty)).catch_unwind().await {
+            let why =
+                format!("a duty of topic {:?} has panicked: {}", self.name, panic_text(&*panic));
+            self.node.fitness().set_refusal_by(&source, &self.kind, Some(&why));
+            resume_unwind(panic);
+        }
+    }
+
+    async fn run_duties<F>(&self, duty: impl Fn(LeaderGuard, u32) -> F)
     where
         F: Future<Output = Result<(), Box<dyn Error + Send + Sync>>>,
     {
@@ -128,18 +150,19 @@ impl TopicHandle {
     {
         let Led { index, group, status } = led;
         if let Some(leader) = group.lead_in(&status).await {
-            leader.run(self.repeat(index, || duty(leader.clone(), index))).await;
+            leader.run(self.repeat(&group, index, || duty(leader.clone(), index))).await;
             leader.ended().await;
         }
         (group.id(), status.term)
     }
 
     /// Calls `duty` until it succeeds.
-    async fn repeat<F>(&self, index: u32, duty: impl Fn() -> F)
+    async fn repeat<F>(&self, group: &GroupHandle, index: u32, duty: impl Fn() -> F)
     where
         F: Future<Output = Result<(), Box<dyn Error + Send + Sync>>>,
     {
         let mut pause = RETRY_PAUSE_MIN;
+        let (mut failures, mut failing_since) = (0, Instant::now());
         loop {
             let began = Instant::now();
             let Err(error) = duty().await else { return };
@@ -148,8 +171,30 @@ impl TopicHandle {
             }
             let error = with_causes(&*error);
             tracing::warn!(topic = %self.name, index, error, ?pause, "a leader's duty has failed, and is repeated");
+            if began.elapsed() >= FAILING_MAX {
+                (failures, failing_since) = (0, Instant::now());
+            }
+            failures += 1;
+            if failures >= FAILURES_MAX && failing_since.elapsed() >= FAILING_MAX {
+                self.pass_on(group, index).await;
+                (failures, failing_since) = (0, Instant::now());
+            }
             sleep(pause).await;
             pause = RETRY_PAUSE_MAX.min(2 * pause);
+        }
+    }
+
+    /// Reports a duty that keeps failing, and has the next voter try it. The order of their ids gives each one its turn.
+    async fn pass_on(&self, group: &GroupHandle, index: u32) {
+        let (parts, own) = (self.node.parts(), self.node.id());
+        parts.directory.fitness.note_failing_duty(parts.clock.now());
+        let Some(led) = group.leadership() else { return };
+        let status = group.status();
+        let able = led.in_sync().filter(|node| *node != own && parts.could_lead(*node, &status));
+        let Some(next) = able.min_by_key(|node| (*node < own, *node)) else { return };
+        tracing::warn!(topic = %self.name, index, %next, "a duty keeps failing, and another node gets the leadership");
+        if let Err(error) = self.node.move_leader(group.id(), next).await {
+            tracing::warn!(topic = %self.name, index, %error, "a failing duty stays on this node");
         }
     }
 }

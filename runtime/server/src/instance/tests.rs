@@ -218,5 +218,14 @@ async fn the_probe_of_a_kind_fails_in_an_outage_that_leaves_the_node_ready() {
     fails("/readyz/kafka", "has no listener").await;
     fails("/readyz/kafka-groups", "has no listener").await;
     fails("/readyz/etcd", "the kinds are keyspace, kafka").await;
+    node.remove_group(default).await.unwrap();
+    let failure = || async {
+        probe("/readyz/keyspace")
+            .await
+            .err()
+            .filter(|why| why.contains("does not exist"))
+            .ok_or("it passes")
+    };
+    retried(failure).await;
     instance.stop().await;
 }

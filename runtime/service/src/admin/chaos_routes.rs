@@ -59,6 +59,7 @@ pub(crate) fn routes(chaos: Chaos, access: &Access) -> Router {
 }
 
 #[derive(serde::Deserialize)]
+#[serde(deny_unknown_fields)]
 struct Expiry {
     #[serde(rename = "for")]
     length: Option<String>,

@@ -10,15 +10,20 @@
 //! Promise: what no quorum confirms is never safe.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
-use polyraft::{GroupId, Node, NodeId, Outage, Risk};
+use polyraft::{ClusterHealth, GroupId, Node, NodeId, Outage, Risk};
 
 use crate::admin::cluster_routes::Answer;
 use crate::cluster::change_refusal;
-use crate::cluster::cluster_view::ClusterView;
+use crate::cluster::cluster_view::{ClusterView, HealthView};
 use crate::cluster::wording;
+
+/// The time in which a node that starts hears of all running peers, and of their leaders.
+const STARTING_MAX: Duration = Duration::from_secs(2);
+const STARTING_POLL: Duration = Duration::from_millis(200);
 
 pub(crate) async fn check(
     State(node): State<Node>,
@@ -31,8 +36,7 @@ pub(crate) async fn check(
     };
     // Before the survey: a registry that appears meanwhile is not in it.
     let is_bootstrapping = is_bootstrapping(&node);
-    let health = node.health().await;
-    let view = ClusterView::of_health(&node, &health).await;
+    let (health, view) = survey(&node).await;
     let mut stopped: BTreeSet<_> = without.iter().copied().map(NodeId::new).collect();
     if !stopped.is_empty() {
         stopped.extend(view.health.iter().flat_map(|it| &it.unheard).copied().map(NodeId::new));
@@ -72,6 +76,21 @@ pub(crate) async fn check(
     }
 }
 
+/// A node that has just started asks again before it names an outage: its links and the leaders' reports may not be there yet.
+async fn survey(node: &Node) -> (ClusterHealth, ClusterView) {
+    loop {
+        let is_new = node.fitness().uptime() < STARTING_MAX;
+        let health = node.health().await;
+        let view = ClusterView::of_health(node, &health).await;
+        let serves =
+            |it: &HealthView| it.is_confirmed && it.groups().all(|(_, group)| group.takes_writes());
+        if !is_new || view.health.as_ref().is_some_and(serves) {
+            return (health, view);
+        }
+        tokio::time::sleep(STARTING_POLL).await;
+    }
+}
+
 /// Lines if groups that take writes now would not without the nodes `stopped`, since others have full disks, broken links or no listener.
 fn outages_without(
     node: &Node,
@@ -105,7 +124,7 @@ fn outages_without(
 }
 
 /// Adds to a "safe" whether any one zone may fail. That is a condition only if it `is_needed`: two zones can never meet it.
-fn with_zones(answer: Answer, health: &polyraft::ClusterHealth, is_needed: bool) -> Answer {
+fn with_zones(answer: Answer, health: &ClusterHealth, is_needed: bool) -> Answer {
     let (StatusCode::OK, text) = &answer else { return answer };
     match (super::zone_check::any_zone_may_fail(health), is_needed) {
         (None, false) => answer,
@@ -184,7 +203,7 @@ fn verdict(view: &ClusterView, without: &BTreeSet<u64>, risks: String) -> Answer
             if !health.lost.is_empty()
                 || health.groups().any(|(_, group)| !group.takes_writes()) =>
         {
-            not_now(&format!("some groups take no writes\n{troubles}"))
+            not_now(&format!("some groups take no writes\n{troubles}{}", advice_on_faults(health)))
         }
         (true, false, _) => not_now(&format!("some groups lack replicas\n{troubles}")),
         (false, _, true) => {
@@ -201,6 +220,16 @@ fn verdict(view: &ClusterView, without: &BTreeSet<u64>, risks: String) -> Answer
             (StatusCode::OK, answer)
         }
         (false, _, false) => not_now(&format!("{nodes} must keep running\n{risks}")),
+    }
+}
+
+/// A group whose nodes all answer needs no recovery, which the words "no quorum" would suggest.
+fn advice_on_faults(health: &HealthView) -> &'static str {
+    let answers = |node| health.nodes.get(node).is_some_and(|it| it.is_up && !it.is_silent);
+    let mut stopped = health.groups().filter(|(_, it)| !it.has_quorum && !it.awaits_restore);
+    match stopped.any(|(_, group)| group.voters.iter().all(answers)) {
+        true => "a replica on a running node may be faulted: `polyraft status` there says why\n",
+        false => "",
     }
 }
 
@@ -281,6 +310,9 @@ mod tests {
         view.app().has_quorum = false;
         let text = verdict(&view, &BTreeSet::new(), String::new()).1;
         assert!(text.starts_with("not safe: some groups take no writes\n"), "{text}");
+        assert!(text.contains("may be faulted"), "{text}");
+        view.stop(3);
+        assert!(!verdict(&view, &BTreeSet::new(), String::new()).1.contains("may be faulted"));
     }
 
     #[test]

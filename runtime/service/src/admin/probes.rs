@@ -174,6 +174,15 @@ impl KindGroups {
             }
             of_kind.push((group, outage));
         }
+        // Any one group of the file may have been removed on purpose.
+        if of_kind.is_empty() && registry.revision() > 0 {
+            let listed = node.config().cluster().groups().iter().map(|group| group.name());
+            for name in listed.filter(|name| kinds.of(name) == kind) {
+                groups
+                    .outages
+                    .add(|| format!("{name}: it is in this node's file, and does not exist"));
+            }
+        }
         let is_cut_off = node.fitness().impairments().contains(&Impairment::CutOff);
         groups.ignored.extend(served_nowhere(&of_kind, is_cut_off));
         for (topic, at) in registry.lost_partitions().filter(|(topic, _)| topic.kind() == kind) {

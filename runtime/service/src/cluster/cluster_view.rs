@@ -207,7 +207,7 @@ fn unserved(node: &Node) -> Vec<String> {
     }
     let sentence = |(kind, nodes): (&str, BTreeSet<u64>)| {
         let (why, kind) = (node.fitness().refusal(kind), shown(kind));
-        let why = why.unwrap_or_else(|| format!("/readyz/{kind} there says why"));
+        let why = why.unwrap_or_else(|| format!("the log or /readyz/{kind} there says why"));
         format!("no client of kind {kind:?} is served on {}: {why}", wording::nodes(&nodes))
     };
     refusing.into_iter().map(sentence).collect()

@@ -41,9 +41,8 @@ impl Refusals {
             None => reasons.remove(&need),
         };
         let now = reasons.values().next();
-        // A service may have set a refusal of its own.
         if now != before.as_ref() {
-            node.fitness().set_refusal(kind, now.map(String::as_str));
+            node.fitness().set_refusal_by("program", kind, now.map(String::as_str));
             let kind = kinds::shown(kind);
             // Every start has that one.
             if let Some((_, why)) = reasons.first_key_value().filter(|it| *it.0 != Need::Server) {
