@@ -15,6 +15,8 @@ const PUT_OFF_MAX: u32 = 4;
 /// a file's last page again, and the pages of the row with its length.
 const APPENDS_FEW_BYTES: usize = 256 << 10;
 const APPENDS_PUT_OFF_MAX: u32 = 9;
+/// While a node's write buffers hold more than this together, a larger one with such appends does not wait for the interval either.
+const NODE_BYTES_MAX: usize = 32 << 20;
 
 /// The flush under way, if any, and whether the next one is due.
 #[derive(Default)]
@@ -89,8 +91,8 @@ impl FlushProgress {
     }
 
     /// Tells the state of a flush that is durable, and freezes its buffer if the next one is due, or if the buffer has
-    /// `flush_bytes`. Returns whether there is a new flush to submit.
-    pub fn turn(&mut self, executor: &mut Executor, flush_bytes: usize) -> bool {
+    /// `flush_bytes`. All buffers of the node hold `node_bytes`. Returns whether there is a new flush to submit.
+    pub fn turn(&mut self, executor: &mut Executor, flush_bytes: usize, node_bytes: usize) -> bool {
         if std::mem::take(&mut self.completed) {
             // First, so that the state decides where a large buffer is freed.
             self.outstanding = None;
@@ -98,7 +100,7 @@ impl FlushProgress {
         }
         self.buffered_bytes = executor.buffered_bytes();
         self.has_only_appended = executor.has_only_appended();
-        self.due |= self.buffered_bytes >= flush_bytes;
+        self.due |= self.buffered_bytes >= flush_bytes || self.only_takes_memory(node_bytes);
         // The machine's own storage comes first, on a worker.
         let begins = self.may_begin() && !executor.must_persist();
         if begins {
@@ -112,6 +114,12 @@ impl FlushProgress {
         }
         begins
     }
+
+    fn only_takes_memory(&self, node_bytes: usize) -> bool {
+        self.has_only_appended
+            && self.buffered_bytes >= APPENDS_FEW_BYTES
+            && node_bytes > NODE_BYTES_MAX
+    }
 }
 
 #[cfg(test)]
@@ -124,6 +132,18 @@ mod tests {
             progress.may_begin()
         };
         (1..100).find(is_due).unwrap()
+    }
+
+    #[test]
+    fn only_large_appends_on_a_busy_node_are_flushed_before_their_interval() {
+        let is_early = |has_only_appended, buffered_bytes, node_bytes| {
+            FlushProgress { has_only_appended, buffered_bytes, ..FlushProgress::default() }
+                .only_takes_memory(node_bytes)
+        };
+        assert!(is_early(true, APPENDS_FEW_BYTES, NODE_BYTES_MAX + 1));
+        assert!(!is_early(true, APPENDS_FEW_BYTES, NODE_BYTES_MAX));
+        assert!(!is_early(true, APPENDS_FEW_BYTES - 1, usize::MAX));
+        assert!(!is_early(false, APPENDS_FEW_BYTES, usize::MAX));
     }
 
     #[test]

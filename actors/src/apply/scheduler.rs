@@ -531,7 +531,7 @@ impl<C: ApplyStatus> Work<C> {
         // A group holds three times as much: one buffer is flushed, and the next may be twice as large.
         let share = self.memory.hold(self.flush.frozen_bytes() + executor.buffered_bytes());
         self.flush_bytes = self.config.flush_bytes.min(share.div_ceil(3));
-        if self.flush.turn(executor, self.flush_bytes) {
+        if self.flush.turn(executor, self.flush_bytes, self.memory.total_bytes()) {
             self.submit_flush();
             self.publish_state_bytes();
         }

@@ -44,15 +44,20 @@ impl Charge {
         }
     }
 
+    /// The bytes that all groups hold together.
+    pub(crate) fn total_bytes(&self) -> usize {
+        self.budget.bytes.load(Relaxed)
+    }
+
     /// Whether all groups together hold more than the budget.
     pub fn is_exceeded(&self) -> bool {
-        self.budget.bytes.load(Relaxed) > self.bytes_max
+        self.total_bytes() > self.bytes_max
     }
 
     /// Whether more than half of the budget is free. Only then should a group keep what it can read again: it may fall idle,
     /// and hold that for long.
     pub fn has_spare(&self) -> bool {
-        self.budget.bytes.load(Relaxed) < self.bytes_max / 2
+        self.total_bytes() < self.bytes_max / 2
     }
 }
 
