@@ -124,7 +124,8 @@ check_other_program() {
 
     stop 3
     polyraft inspect data-3 --verify
-    sed '/^\[server.service\]/,$d' node-3.toml >node-9.toml
+    # On another port: the workload would take etcd's 404 for an answer of the bank.
+    sed '/^\[server.service\]/,$d; s/:24713/:24714/' node-3.toml >node-9.toml
     start ../bin/polyraft 9
     shows 24723/readyz 'no state machine for kind'
     stop 9
