@@ -35,6 +35,11 @@ pub trait Workers: Send + Sync + 'static {
         jobs.into_iter().for_each(|job| self.run(job));
     }
 
+    /// How many jobs run at once at most. By default there is no limit.
+    fn threads_max(&self) -> usize {
+        usize::MAX
+    }
+
     /// Drops the jobs that wait and joins the threads after their current job. Idempotent.
     fn stop(&self);
 }
@@ -231,6 +236,10 @@ fn unlock(mut queue: MutexGuard<'_, Queue>) {
 }
 
 impl Workers for ThreadWorkers {
+    fn threads_max(&self) -> usize {
+        self.pool.threads_max
+    }
+
     fn run(&self, job: Job) {
         self.run_all(vec![job]);
     }

@@ -1,10 +1,11 @@
-//! Goal: a factory that blocks holds up only its own replica. Method: real threads, since virtual time cannot block.
+//! Goal: factories that block hold up no running replica, and no client. Method: real threads, since virtual time cannot block.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use polyraft::LocalCluster;
 use polyraft::testing::harness::ledger::{Ledger, command};
+use polyraft::{LocalCluster, TopicSpec};
+use polyraft_actors::runtime::workers::WORKERS_MAX_DEFAULT;
 use polyraft_tests::harness::memory_node::wait_until;
 
 const DEADLINE: Duration = Duration::from_secs(120);
@@ -15,7 +16,7 @@ async fn a_factory_that_blocks_stops_no_client() {
     let for_factory = gates.clone();
     let cluster = LocalCluster::start_with(3, move |config, group| {
         let [entered, released] = &*for_factory;
-        if group.name() == "slow" && config.node_id().get() == 3 {
+        if group.name() != "quick" && config.node_id().get() == 3 {
             tokio::spawn(async {});
             entered.get_or_init(|| ());
             released.wait();
@@ -24,12 +25,15 @@ async fn a_factory_that_blocks_stops_no_client() {
     });
     let cluster = cluster.await.unwrap();
     let [entered, released] = &*gates;
-    for name in ["quick", "slow"] {
-        cluster.node(1).ensure_group(name).await.unwrap();
-    }
-    wait_until("the factory", DEADLINE, || entered.get().is_some()).await;
     let blocked = cluster.node(3);
-    for name in ["quick", "slow"] {
+    blocked.add_group("quick", [blocked.id()]).await.unwrap();
+    let quick = blocked.ensure_group("quick").await.unwrap().with_deadline(DEADLINE);
+    quick.propose(command(2)).await.unwrap();
+    let many = TopicSpec::new("many", "slow").partitions(2 * WORKERS_MAX_DEFAULT as u32);
+    cluster.node(1).create_topic(many).await.unwrap();
+    cluster.node(1).ensure_group("slow").await.unwrap();
+    wait_until("the factory", DEADLINE, || entered.get().is_some()).await;
+    for name in ["slow", "quick"] {
         let group = blocked.ensure_group(name).await.unwrap().with_deadline(DEADLINE);
         group.propose(command(1)).await.expect(name);
     }

@@ -1,6 +1,7 @@
 //! New machine: calls the user's factory on a worker, before a group's actors start.
 //!
-//! Promise: a factory that blocks holds up only its own replica, whose callers go to other nodes meanwhile.
+//! Promise: factories that block hold half of the workers at most, and so stop no running replica. The callers of a replica that
+//! waits go to other nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +10,7 @@ use polyraft_core::cluster::registry::REGISTRY_GROUP;
 use polyraft_core::ids::GroupId;
 use polyraft_core::ports::state_machine::StateMachine;
 use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
 use super::RebuildError;
@@ -42,7 +44,14 @@ pub(super) async fn make(
     if group == REGISTRY_GROUP {
         return call_factory(parts, cell);
     }
-    let mut making = std::pin::pin!(on_worker(parts, cell, call_factory));
+    let mut making = std::pin::pin!(async {
+        let permit = factory_permits(parts).acquire_owned().await;
+        let job = move |parts: &NodeParts, cell: &GroupCell| {
+            let _permit = permit;
+            call_factory(parts, cell)
+        };
+        on_worker(parts, cell, job).await
+    });
     let mut warn_at = Instant::now();
     loop {
         if let Ok(made) = timeout(QUICK_MAX, &mut making).await {
@@ -55,4 +64,9 @@ pub(super) async fn make(
             tracing::warn!(%group, "a replica waits for its factory, or for a free apply thread");
         }
     }
+}
+
+fn factory_permits(parts: &NodeParts) -> Arc<Semaphore> {
+    let count = (parts.workers.threads_max() / 2).clamp(1, Semaphore::MAX_PERMITS);
+    parts.slots.factory_permits.get_or_init(|| Arc::new(Semaphore::new(count))).clone()
 }
