@@ -310,6 +310,7 @@ impl GroupRouter {
                             if may_move || self.cell().is_none_or(is_elsewhere) => {}
                         _ => return answer,
                     }
+                    attempts.stuck_on = attempts.stuck_on.or(self.own_node_if_stuck());
                 }
                 Server::Remote(remote) => {
                     let is_near = attempts.count == 0 && freshness.at_least().is_some();
@@ -331,6 +332,11 @@ impl GroupRouter {
                 GivenUp::Faulted => ReadError::Faulted { group: self.id },
             })?;
         }
+    }
+
+    fn own_node_if_stuck(&self) -> Option<NodeId> {
+        let cell = self.cell().filter(|cell| cell.bypass.get() == Some(Bypass::Stuck))?;
+        cell.with_status(|status| status.configuration.node_of(status.replica))
     }
 
     /// The leader's node, if it has to be that one.
@@ -486,11 +492,15 @@ impl GroupRouter {
             return None;
         }
         let (group, deadline) = (self.id, wait.deadline);
-        let until = if is_awaited { wait.until } else { Instant::now() + wait.left() / 2 };
         let at = call.at;
+        // A query that hangs must not be passed on until it has stopped every replica.
+        let runs_machine = !is_awaited && !matches!(freshness, Freshness::Feed(_));
+        let is_last = runs_machine && attempts.stuck_on.is_some_and(|node| node != at);
+        let until =
+            if is_awaited || is_last { wait.until } else { Instant::now() + wait.left() / 2 };
         let is_bypassed = || {
             let led = self.leaders().of(group).filter(|led| led.leader != at);
-            led.is_some_and(|led| !self.keeps_up(at) || led.is_unreachable(at))
+            led.is_some_and(|led| !is_last && !self.keeps_up(at) || led.is_unreachable(at))
         };
         let answer = match self.unless_bypassed(gather(&mut call, remote), until, is_bypassed).await
         {
@@ -502,7 +512,10 @@ impl GroupRouter {
             }
             Ok(Some(Some(answer))) => answer,
             Err(_) if is_awaited => Err(ReadError::TimedOut { group, deadline }),
-            Ok(_) | Err(_) => Err(ReadError::Stopped { group: self.id }),
+            Ok(_) | Err(_) => {
+                attempts.stuck_on = attempts.stuck_on.or((!self.keeps_up(at)).then_some(at));
+                Err(ReadError::Stopped { group })
+            }
         };
         let is_out = |error: &ReadError| {
             use ReadError::{Damaged, Faulted, Stopped};

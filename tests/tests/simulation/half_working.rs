@@ -1,6 +1,7 @@
 //! Goal: clients go on beside a half-working replica, or the verdict says why not.
 //! Method: four nodes in memory with virtual time; the fourth has no replica of the group.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use polyraft::testing::harness::ledger::command;
@@ -374,6 +375,36 @@ fn nodes_stay_ready_if_each_has_a_stuck_replica_and_all_groups_go_on() {
             assert_eq!(unready.count() as u64, id % 3);
         }
         drop(stalls);
+        cluster.stop().await;
+    });
+}
+
+/// Each replica hangs as soon as the query is sent to it.
+#[test]
+fn a_query_that_hangs_leaves_a_replica_that_serves() {
+    simulate(async {
+        let (sent, mut receivers) = tokio::sync::mpsc::channel(64);
+        let mut options = MemoryOptions::new(Threads::One, 1);
+        options.observe = Arc::new(move |_, to, _, frame| {
+            if frame.windows(7).any(|it| it == b"endless") {
+                sent.try_send(to.get()).unwrap();
+            }
+        });
+        let (cluster, _) = start_with_group(options, 3, (NAME, 3)).await;
+        sleep(SETTLED).await;
+        let hang = |node, hangs| cluster.node(node).gate.shut(ActorKind::Applier, hangs);
+        hang(2, true);
+        let reader = handle(&cluster, 2).with_deadline(4 * SETTLED);
+        let mut read = std::pin::pin!(reader.read("endless"));
+        loop {
+            tokio::select! {
+                biased;
+                Some(node) = receivers.recv() => hang(node, true),
+                answer = &mut read => break assert!(answer.is_err()),
+            }
+        }
+        handle(&cluster, 3).propose(command(1)).await.expect("its replica was spared");
+        (1..=3).for_each(|node| hang(node, false));
         cluster.stop().await;
     });
 }

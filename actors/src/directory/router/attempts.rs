@@ -21,6 +21,8 @@ pub(super) struct Attempts {
     detours: u32,
     /// The nodes whose last answer was that their replica is faulted.
     faulted: BTreeSet<NodeId>,
+    /// The first node whose stuck replica has left a query unanswered. The query may be the cause.
+    pub stuck_on: Option<NodeId>,
 }
 
 /// Why no further node is asked.
