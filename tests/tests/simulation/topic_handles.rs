@@ -333,6 +333,13 @@ async fn lose_duty(nodes: &[Node; 3], ending: fn() -> &'static str) -> TopicHand
     };
     let duties = Vec::from_iter(topics.iter().enumerate().map(run));
     wait_until("the duty on another node", DEADLINE, || is_done.get()).await;
+    let mut seconds_led = 0;
+    for _ in 0..200 {
+        sleep(Duration::from_secs(1)).await;
+        seconds_led +=
+            u32::from(topics[0].partition(0).expect("it exists").status().role == Role::Leader);
+    }
+    assert!(seconds_led < 20, "its preferred leader has had it for {seconds_led} s more");
     duties.iter().for_each(|duty| duty.abort());
     topics[0].clone()
 }

@@ -6,9 +6,11 @@
 //!
 //! A partition that another node leads costs nothing here.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
+use std::ops::Range;
 use std::panic::{AssertUnwindSafe, resume_unwind};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
@@ -32,6 +34,11 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// A duty that has failed this many times in a row, and for this long, is passed to another voter.
 const FAILURES_MAX: u32 = 5;
 const FAILING_MAX: Duration = Duration::from_secs(30);
+/// If the leadership comes back within this time after that, the failures alone suffice. One that is back sooner has failed everywhere.
+const RETURN_AFTER: Range<Duration> = Duration::from_secs(20)..Duration::from_secs(600);
+
+/// When the duty of each partition was last passed to another voter.
+type PassedAt = Mutex<BTreeMap<u32, Instant>>;
 
 /// One term in which this node leads a partition.
 struct Led {
@@ -48,7 +55,7 @@ impl TopicHandle {
     /// are included. A topic of this name that does not fit the handle gets no duties.
     ///
     /// After five errors in a row and 30 s, the node reports [`Impairment::FailingDuty`](crate::Impairment::FailingDuty), and the
-    /// next voter in sync gets the leadership. A call that has run for 30 s begins a new row.
+    /// next voter in sync gets the leadership. If the balancer brings it back, five errors suffice. A call that has run for 30 s begins a new row.
     ///
     /// All duties run within this future, so they may borrow, and must not block.
     ///
@@ -92,6 +99,7 @@ impl TopicHandle {
         let mut events = self.node.subscribe();
         let mut poll = interval(TOPIC_POLL);
         poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let passed = PassedAt::default();
         let mut running = FuturesUnordered::new();
         let mut begun = BTreeSet::<(GroupId, Term)>::new();
         let mut topic = None;
@@ -116,7 +124,7 @@ impl TopicHandle {
             };
             for led in candidates.iter().filter_map(|group| self.led(topic?, group)) {
                 if begun.insert((led.group.id(), led.status.term)) {
-                    running.push(self.serve_term(led, &duty));
+                    running.push(self.serve_term(led, &passed, &duty));
                 }
             }
         }
@@ -143,6 +151,7 @@ impl TopicHandle {
     async fn serve_term<F>(
         &self,
         led: Led,
+        passed: &PassedAt,
         duty: &impl Fn(LeaderGuard, u32) -> F,
     ) -> (GroupId, Term)
     where
@@ -150,17 +159,23 @@ impl TopicHandle {
     {
         let Led { index, group, status } = led;
         if let Some(leader) = group.lead_in(&status).await {
-            leader.run(self.repeat(&group, index, || duty(leader.clone(), index))).await;
+            leader.run(self.repeat(&group, index, passed, || duty(leader.clone(), index))).await;
             leader.ended().await;
         }
         (group.id(), status.term)
     }
 
     /// Calls `duty` until it succeeds.
-    async fn repeat<F>(&self, group: &GroupHandle, index: u32, duty: impl Fn() -> F)
-    where
+    async fn repeat<F>(
+        &self,
+        group: &GroupHandle,
+        index: u32,
+        passed: &PassedAt,
+        duty: impl Fn() -> F,
+    ) where
         F: Future<Output = Result<(), Box<dyn Error + Send + Sync>>>,
     {
+        let passed = || passed.lock().unwrap_or_else(PoisonError::into_inner);
         let mut pause = RETRY_PAUSE_MIN;
         let (mut failures, mut failing_since) = (0, Instant::now());
         loop {
@@ -171,13 +186,17 @@ impl TopicHandle {
             }
             let error = with_causes(&*error);
             tracing::warn!(topic = %self.name, index, error, ?pause, "a leader's duty has failed, and is repeated");
-            if began.elapsed() >= FAILING_MAX {
+            if failures == 0 || began.elapsed() >= FAILING_MAX {
                 (failures, failing_since) = (0, Instant::now());
             }
             failures += 1;
-            if failures >= FAILURES_MAX && failing_since.elapsed() >= FAILING_MAX {
+            let is_back = passed()
+                .get(&index)
+                .is_some_and(|at| RETURN_AFTER.contains(&failing_since.duration_since(*at)));
+            if failures >= FAILURES_MAX && (is_back || failing_since.elapsed() >= FAILING_MAX) {
+                passed().insert(index, Instant::now());
                 self.pass_on(group, index).await;
-                (failures, failing_since) = (0, Instant::now());
+                failures = 0;
             }
             sleep(pause).await;
             pause = RETRY_PAUSE_MAX.min(2 * pause);
