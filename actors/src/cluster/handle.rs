@@ -21,6 +21,8 @@ pub(crate) struct ClusterHandle {
     pub peers: RwLock<Option<Vec<PeerAddress>>>,
     pub registry_calls: RegistryCalls,
     pub registry_view: RegistryView,
+    /// Whether no quorum has answered the reconciler's last read.
+    pub is_registry_silent: AtomicBool,
     /// Whether the replicas that the node had at its start, or replaces, have voted.
     pub has_arrived: AtomicBool,
     /// Whether the program has asked for a registry.

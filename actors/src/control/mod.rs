@@ -22,6 +22,7 @@ pub mod maintenance;
 pub mod metadata_calls;
 pub mod other_copies;
 mod own_stores;
+mod peer_registries;
 pub mod readiness;
 pub mod reconciler;
 pub mod registry_client;

@@ -39,8 +39,8 @@ use crate::control::steps::carry_out;
 pub use crate::control::steps::placement;
 use crate::control::{
     applied_entries, balancing, block_repair, caller_check, detour_reads, earlier_damage,
-    entry_repair, first_nodes, full_replicas, holds, last_copy, leader_calls, readiness,
-    registry_client, repair, scrub, step_aside, survey, version_raise,
+    entry_repair, first_nodes, full_replicas, holds, last_copy, leader_calls, peer_registries,
+    readiness, registry_client, repair, scrub, step_aside, survey, version_raise,
 };
 use crate::directory::router::GroupRouter;
 use crate::messages::group::GetProgress;
@@ -201,6 +201,7 @@ impl Reconciler {
                 RegistryBody::State(registry_client::read_here(&parts, position.encode()).await)
             }),
             RegistryBody::FollowUnconfirmed(at) => self.answer(from, request, ctx, async move {
+                registry_client::await_own(&parts).await;
                 let state = registry_client::read_own(&parts, &at).await;
                 RegistryBody::State(state.ok_or_else(|| "its replica does not answer".into()))
             }),
@@ -330,8 +331,9 @@ async fn read(parts: &NodeParts) -> Option<Arc<Registry>> {
         tracing::debug!(why, "the registry does not answer");
         learn_from_own(parts).await;
         find(parts);
-        registry_client::follow_peers(parts).await;
     }
+    // After this node's own replica, so that peers send only what that lacks.
+    parts.slots.cluster.is_registry_silent.store(followed.is_err(), Relaxed);
     followed.ok()
 }
 
@@ -517,6 +519,7 @@ impl Actor for Reconciler {
         ctx.spawn(step_aside::run(self.parts.clone()).into_actor(self));
         ctx.spawn(step_aside::watch_state_disk(self.parts.clone()).into_actor(self));
         ctx.spawn(detour_reads::run(self.parts.clone()).into_actor(self));
+        ctx.spawn(peer_registries::run(self.parts.clone()).into_actor(self));
     }
 }
 

@@ -16,9 +16,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use polyraft_core::cluster::bootstrap::WaitReason;
-use polyraft_core::cluster::cluster_version::{WITH_REGISTRY, WITH_SESSIONS};
+use polyraft_core::cluster::cluster_version::WITH_REGISTRY;
 use polyraft_core::cluster::registry::feed::{Position, Reader};
 use polyraft_core::cluster::registry::{
     Accepted, Command, FIRST_REPLICA, REGISTRY_GROUP, REGISTRY_NAME, Refusal, Registry,
@@ -32,7 +31,7 @@ use polyraft_core::ports::state_machine::Response;
 use polyraft_core::ports::{Contact, GroupAppend, GroupIdentity, Lane, SendError};
 use polyraft_core::proposals::batch::Unit;
 use polyraft_core::proposals::priority::Priority;
-use polyraft_core::status::{Role, initial_status};
+use polyraft_core::status::{Health, Role, initial_status};
 use polyraft_core::wire::registry_wire::{RegistryBody, RegistryFrame};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -51,8 +50,6 @@ use crate::runtime::mailbox::{ActorKind, Offer, offer};
 pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(10);
 /// Longest wait for a node's consent to a registry. A node that has just started may have missed the question.
 const CONSENT_MAX: Duration = Duration::from_secs(2);
-/// Longest wait for a peer's answer that needs no quorum.
-const UNCONFIRMED_MAX: Duration = Duration::from_secs(2);
 /// Between two attempts at a lane that is full.
 const ROOM_POLL: Duration = Duration::from_millis(1);
 /// Between two checks whether the registry's first replica leads.
@@ -180,45 +177,25 @@ pub(crate) async fn read_own(parts: &NodeParts, position: &Position) -> Option<B
     wait(answer).await
 }
 
+/// Waits until this node's replica has started, and has applied what it knows to be committed, or cannot.
+pub(crate) async fn await_own(parts: &NodeParts) {
+    let is_behind = |cell: Arc<GroupCell>| {
+        cell.with_status(|it| {
+            !it.health.is_out() && (it.health != Health::Healthy || it.applied < it.commit)
+        })
+    };
+    let until = Instant::now() + ANSWER_MAX / 2;
+    while registry_here(parts).is_some_and(is_behind) && Instant::now() < until {
+        sleep(BUSY_PAUSE).await;
+    }
+}
+
 /// Brings this node's view as far as its own replica.
 pub(crate) async fn follow_own(parts: &NodeParts) -> Option<()> {
-    follow_unconfirmed(parts, |position| async move { read_own(parts, &position).await }).await
-}
-
-/// Brings it as far as the newest replica that a peer has. Without a quorum this node's own replica gets no entries, and proposals to
-/// partitions need their topics' latest minimums. What a replica has applied is committed.
-pub(crate) async fn follow_peers(parts: &NodeParts) {
-    let mut peers = parts.peers();
-    peers.retain(|node| parts.transport.contact(*node) == Contact::Connected);
-    if peers.is_empty() {
-        return;
-    }
-    if parts.cluster_version() >= WITH_SESSIONS {
-        let map = parts.cluster.map();
-        let holders = map.holders().filter(|node| peers.contains(node));
-        join_all(holders.map(|peer| follow_peer(parts, peer))).await;
-    }
-    parts.directory.policies.note_peers_asked();
-}
-
-async fn follow_peer(parts: &NodeParts, peer: NodeId) -> Option<()> {
-    let read = |position| async move {
-        match call(parts, peer, RegistryBody::FollowUnconfirmed(position), UNCONFIRMED_MAX).await? {
-            RegistryBody::State(state) => state.ok(),
-            _ => None,
-        }
-    };
-    follow_unconfirmed(parts, read).await
-}
-
-async fn follow_unconfirmed<F: Future<Output = Option<Bytes>>>(
-    parts: &NodeParts,
-    read: impl Fn(Position) -> F,
-) -> Option<()> {
     let view = parts.registry_view();
     let mut reader = Reader::new(view.newest().map_or(0, |known| known.revision()));
     while let Some(position) = reader.position() {
-        view.learn(reader.take(read(position).await?).ok()?, &parts.directory);
+        view.learn(reader.take(read_own(parts, &position).await?).ok()?, &parts.directory);
     }
     Some(())
 }

@@ -1,6 +1,6 @@
 //! Policies: what proposals and reads need of the registry, kept apart so that they never wait for it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use polyraft_core::cluster::ack::Topology;
@@ -9,8 +9,9 @@ use polyraft_core::cluster::placement::NodeLabels;
 use polyraft_core::cluster::registry::Registry;
 use polyraft_core::cluster::registry::feed::MetadataChange;
 use polyraft_core::cluster::topic::TopicId;
-use polyraft_core::ids::NodeId;
+use polyraft_core::ids::{NodeId, ReplicaId};
 use polyraft_core::ports::LinkStatus;
+use polyraft_core::status::GroupStatus;
 
 /// Round trips that differ by less count as equal, so that noise does not move readers about.
 const ROUND_TRIP_STEP_US: u64 = 10_000;
@@ -25,8 +26,8 @@ struct Known {
     minimums: BTreeMap<TopicId, u8>,
     /// Until a quorum has confirmed the registry, a topic that it lacks may be newer than it.
     is_confirmed: bool,
-    /// Whether the peers in reach were asked for their replicas of the registry, and there were some.
-    has_asked_peers: bool,
+    /// The peers whose replicas of the registry this node has read since its start, or that have none.
+    heard: BTreeSet<NodeId>,
     /// Of connected peers: the failure domains not shared with this node, then the round trip.
     distances: BTreeMap<NodeId, (usize, u64)>,
 }
@@ -72,8 +73,8 @@ impl Policies {
         self.write().is_confirmed = true;
     }
 
-    pub(crate) fn note_peers_asked(&self) {
-        self.write().has_asked_peers = true;
+    pub(crate) fn note_heard(&self, peers: impl IntoIterator<Item = NodeId>) {
+        self.write().heard.extend(peers);
     }
 
     /// Measures the distances from a node with the labels `own`.
@@ -96,17 +97,27 @@ impl Policies {
         self.read().minimum(topic)
     }
 
-    /// The same for a proposal. After a start a peer may know a higher minimum, so it waits for those, unless its group `is_alone` here.
+    /// The same for a proposal to the group with this `status`. Without the registry's quorum, another voter's node may know a higher
+    /// minimum. So there is none until a majority of them was heard, which a write needs anyway.
     pub(crate) fn min_for_write(
         &self,
         topic: TopicId,
-        is_alone: impl FnOnce() -> bool,
+        status: impl FnOnce() -> GroupStatus,
     ) -> Option<u8> {
         let known = self.read();
-        let (minimum, is_current) =
-            (known.minimum(topic), known.is_confirmed || known.has_asked_peers);
+        if known.is_confirmed {
+            return known.minimum(topic);
+        }
+        // The status takes locks of its own.
         drop(known);
-        minimum.filter(|_| is_current || is_alone())
+        let GroupStatus { replica, configuration, .. } = status();
+        let known = self.read();
+        let is_heard = |voter: &&ReplicaId| {
+            **voter == replica
+                || configuration.node_of(**voter).is_some_and(|it| known.heard.contains(&it))
+        };
+        let voters = &configuration.voters;
+        known.minimum(topic).filter(|_| 2 * voters.iter().filter(is_heard).count() > voters.len())
     }
 
     /// The nearest other node whose replica is in sync; of equally near ones, the leader.

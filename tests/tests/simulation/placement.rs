@@ -119,6 +119,34 @@ fn a_node_learns_a_topics_minimum_without_the_registrys_quorum() {
     }
 }
 
+/// Node 1 has missed the change too, and is the only peer of node 5 at first.
+#[test]
+fn a_peer_with_an_old_registry_lets_no_write_pass_below_the_minimum() {
+    simulate(async {
+        let mut cluster = start("aaaaa").await;
+        let spec = spec("t").pin(0, [3, 4, 5].map(NodeId::new));
+        let topic = cluster.node(5).api.create_topic(spec).await.unwrap();
+        tokio::time::sleep(DEADLINE).await;
+        let behind = [(1, cluster.crash_node(1).await), (5, cluster.crash_node(5).await)];
+        let mut config = topic.config().clone();
+        config.min_in_sync = Some(3);
+        cluster.node(4).api.alter_topic(topic.id(), topic.epoch(), config).await.unwrap();
+        tokio::time::sleep(DEADLINE).await;
+        let ahead = cluster.crash_node(4).await;
+        for id in [2, 3] {
+            cluster.crash_node(id).await;
+        }
+        behind.into_iter().for_each(|(id, remains)| cluster.restart(id, remains));
+        tokio::time::sleep(DEADLINE).await;
+        cluster.crash_node(1).await;
+        cluster.restart(4, ahead);
+        let partition = cluster.node(5).api.partition(&topic, 0).unwrap();
+        let refused = partition.with_deadline(DEADLINE).propose(command(1)).await;
+        assert!(matches!(refused, Err(ProposeError::NotEnoughReplicas { .. })), "{refused:?}");
+        cluster.stop().await;
+    });
+}
+
 /// Node 5 has read the changes from node 4, but its own replica of the registry lacks them.
 #[test]
 fn a_recovery_keeps_the_changes_of_topics_that_its_node_has_read() {
@@ -127,11 +155,14 @@ fn a_recovery_keeps_the_changes_of_topics_that_its_node_has_read() {
         let node = cluster.node(4).api.clone();
         let create = |name| node.create_topic(spec(name).pin(0, [3, 4, 5].map(NodeId::new)));
         let [altered, deleted] = [create("a").await.unwrap(), create("d").await.unwrap()];
+        let grown = create("g").await.unwrap();
         tokio::time::sleep(DEADLINE).await;
         let remains = cluster.crash_node(5).await;
         let mut config = altered.config().clone();
         config.min_in_sync = Some(3);
-        node.alter_topic(altered.id(), altered.epoch(), config).await.unwrap();
+        node.alter_topic(altered.id(), altered.epoch(), config.clone()).await.unwrap();
+        config.spread.voters = 4;
+        node.alter_topic(grown.id(), grown.epoch(), config).await.unwrap();
         node.delete_topic(deleted.id(), deleted.epoch()).await.unwrap();
         drop(node);
         for id in 1..=3 {
@@ -148,7 +179,7 @@ fn a_recovery_keeps_the_changes_of_topics_that_its_node_has_read() {
         let registry = survivor.read_metadata().await.unwrap();
         assert_eq!(
             Vec::from_iter(registry.topics().map(|it| (it.name(), it.min_in_sync()))),
-            [("a", 3)]
+            [("a", 3), ("g", 3)]
         );
         cluster.stop().await;
     });

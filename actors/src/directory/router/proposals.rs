@@ -107,12 +107,7 @@ impl GroupRouter {
             Found::Remote(remote) => remote.topic,
         };
         if let Some(topic) = topic.filter(|_| !self.ignores_topic_minimum) {
-            let is_alone = || {
-                self.cell().is_some_and(|cell| {
-                    cell.with_status(|it| it.configuration.voters == [it.replica])
-                })
-            };
-            let minimum = self.directory.policies.min_for_write(topic, is_alone);
+            let minimum = self.directory.policies.min_for_write(topic, || self.status());
             let minimum = minimum.ok_or(ProposeError::Expired { group, deadline })?;
             return Ok(Condition { min_in_sync: condition.min_in_sync.max(minimum), ..condition });
         }
