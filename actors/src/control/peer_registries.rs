@@ -26,12 +26,12 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(250);
 /// Never ends.
 pub(crate) async fn run(parts: Arc<NodeParts>) {
     let (mut questions, mut asked) = (JoinSet::new(), BTreeSet::new());
+    parts.directory.policies.note_heard([parts.node]);
     loop {
         sleep(ROUND_INTERVAL).await;
-        let mut has_answer = false;
-        while let Some(Ok((peer, has_answered))) = questions.try_join_next() {
-            asked.remove(&peer);
-            has_answer |= has_answered;
+        let mut has_tried = false;
+        while let Some(Ok(peer)) = questions.try_join_next() {
+            has_tried |= asked.remove(&peer);
         }
         if !parts.slots.cluster.is_registry_silent.load(Relaxed) {
             continue;
@@ -41,28 +41,30 @@ pub(crate) async fn run(parts: Arc<NodeParts>) {
         let (holders, others): (Vec<_>, Vec<_>) =
             connected.partition(|peer| can_ask && map.holders().any(|it| it == *peer));
         // The others have no replica to tell of.
-        if has_answer || holders.is_empty() {
+        if has_tried || holders.is_empty() {
             parts.directory.policies.note_heard(others);
         }
         for peer in holders.into_iter().filter(|peer| asked.insert(*peer)) {
             let parts = parts.clone();
-            questions.spawn(async move { (peer, follow(&parts, peer).await.is_some()) });
+            questions.spawn(async move {
+                follow(&parts, peer).await;
+                peer
+            });
         }
     }
 }
 
-/// Brings this node's view as far as a peer's replica; `None` if the peer does not answer.
-async fn follow(parts: &NodeParts, peer: NodeId) -> Option<()> {
+/// Brings this node's view as far as a peer's replica, if the peer answers.
+async fn follow(parts: &NodeParts, peer: NodeId) {
     let view = parts.registry_view();
     let mut reader = Reader::new(view.newest().map_or(0, |known| known.revision()));
     while let Some(position) = reader.position() {
-        let answer =
-            call(parts, peer, RegistryBody::FollowUnconfirmed(position), ANSWER_MAX).await?;
+        let question = RegistryBody::FollowUnconfirmed(position);
+        let Some(answer) = call(parts, peer, question, ANSWER_MAX).await else { return };
         // A replica that is out of service, or behind this node's view, has nothing to add.
         let RegistryBody::State(Ok(page)) = answer else { break };
         let Ok(update) = reader.take(page) else { break };
         view.learn(update, &parts.directory);
     }
     parts.directory.policies.note_heard([peer]);
-    Some(())
 }

@@ -9,9 +9,8 @@ use polyraft_core::cluster::placement::NodeLabels;
 use polyraft_core::cluster::registry::Registry;
 use polyraft_core::cluster::registry::feed::MetadataChange;
 use polyraft_core::cluster::topic::TopicId;
-use polyraft_core::ids::{NodeId, ReplicaId};
+use polyraft_core::ids::NodeId;
 use polyraft_core::ports::LinkStatus;
-use polyraft_core::status::GroupStatus;
 
 /// Round trips that differ by less count as equal, so that noise does not move readers about.
 const ROUND_TRIP_STEP_US: u64 = 10_000;
@@ -26,7 +25,7 @@ struct Known {
     minimums: BTreeMap<TopicId, u8>,
     /// Until a quorum has confirmed the registry, a topic that it lacks may be newer than it.
     is_confirmed: bool,
-    /// The peers whose replicas of the registry this node has read since its start, or that have none.
+    /// This node, and the peers whose replicas of the registry it has read since its start, or that have none.
     heard: BTreeSet<NodeId>,
     /// Of connected peers: the failure domains not shared with this node, then the round trip.
     distances: BTreeMap<NodeId, (usize, u64)>,
@@ -97,27 +96,23 @@ impl Policies {
         self.read().minimum(topic)
     }
 
-    /// The same for a proposal to the group with this `status`. Without the registry's quorum, another voter's node may know a higher
-    /// minimum. So there is none until a majority of them was heard, which a write needs anyway.
+    /// The same for a proposal to a group with these `voters`. Without the registry's quorum, another voter's node may know a higher
+    /// minimum. So there is none until a majority of them was heard. The leader's node reaches that many.
     pub(crate) fn min_for_write(
         &self,
         topic: TopicId,
-        status: impl FnOnce() -> GroupStatus,
+        voters: impl FnOnce() -> BTreeSet<NodeId>,
     ) -> Option<u8> {
         let known = self.read();
         if known.is_confirmed {
             return known.minimum(topic);
         }
-        // The status takes locks of its own.
+        // Finding the voters takes other locks.
         drop(known);
-        let GroupStatus { replica, configuration, .. } = status();
-        let known = self.read();
-        let is_heard = |voter: &&ReplicaId| {
-            **voter == replica
-                || configuration.node_of(**voter).is_some_and(|it| known.heard.contains(&it))
-        };
-        let voters = &configuration.voters;
-        known.minimum(topic).filter(|_| 2 * voters.iter().filter(is_heard).count() > voters.len())
+        let (voters, known) = (voters(), self.read());
+        known
+            .minimum(topic)
+            .filter(|_| 2 * voters.intersection(&known.heard).count() > voters.len())
     }
 
     /// The nearest other node whose replica is in sync; of equally near ones, the leader.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use polyraft::{MetadataError, NodeId, ProposeError, REGISTRY_GROUP, TopicSpec};
+use polyraft::{Change, MetadataError, NodeId, Placement, ProposeError, REGISTRY_GROUP, TopicSpec};
 use polyraft_tests::harness::ledger::command;
 use polyraft_tests::harness::memory_node::{
     MemoryCluster, MemoryOptions, NodeRemains, Threads, settings, simulate, wait_until,
@@ -85,6 +85,33 @@ fn a_node_that_restarts_without_the_registrys_quorum_writes_to_partitions() {
         write(&cluster, 1, 3).await.unwrap();
         let refused = write(&cluster, 2, 2).await;
         assert!(matches!(refused, Err(ProposeError::NotEnoughReplicas { .. })), "{refused:?}");
+        cluster.stop().await;
+    });
+}
+
+/// The registry names five replicas. Two of them are on nodes that are down, and have never voted.
+#[test]
+fn replicas_that_do_not_vote_hold_no_write_without_the_registrys_quorum() {
+    simulate(async {
+        let mut cluster = start("aaaaaaaa").await;
+        let spec = spec("t").pin(0, [5, 6, 7].map(NodeId::new));
+        let topic = cluster.node(8).api.create_topic(spec).await.unwrap();
+        tokio::time::sleep(DEADLINE).await;
+        for id in [1, 2] {
+            cluster.crash_node(id).await;
+        }
+        let group = cluster.node(8).api.partition(&topic, 0).unwrap().id();
+        let placement = Placement::Nodes([1, 2, 7].map(NodeId::new).into());
+        cluster.node(8).api.force_change(Change::MoveGroup { group, placement }).await.unwrap();
+        tokio::time::sleep(DEADLINE / 9).await;
+        for id in [3, 4, 6] {
+            cluster.crash_node(id).await;
+        }
+        let remains = cluster.crash_node(8).await;
+        tokio::time::sleep(DEADLINE).await;
+        cluster.restart(8, remains);
+        tokio::time::sleep(DEADLINE).await;
+        cluster.node(8).api.partition(&topic, 0).unwrap().propose(command(1)).await.unwrap();
         cluster.stop().await;
     });
 }

@@ -9,6 +9,7 @@
 //! Promise: a unit without a stamp is sent to a second node only if the first has not proposed it. Once an attempt may have
 //! been applied, no error says otherwise.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use bytes::Bytes;
 use polyraft_core::cluster::ack::Condition;
 use polyraft_core::cluster::cluster_version::{WITH_SESSIONS, WITH_TOPICS};
 use polyraft_core::error::ProposeError;
-use polyraft_core::ids::LogIndex;
+use polyraft_core::ids::{LogIndex, NodeId};
 use polyraft_core::limits::SESSION_NAME_BYTES_MAX;
 use polyraft_core::mutation::Mutation;
 use polyraft_core::proposals::batch::Unit;
@@ -32,6 +33,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::attempts::{Attempts, GivenUp};
 use super::{ASK_PAUSE, Found, GroupRouter, Server, Wait};
+use crate::directory::fitness::voter_nodes;
 use crate::directory::route_table::{Call, RemoteGroup, Route};
 use crate::directory::session::Ticket;
 use crate::directory::{GroupAddrs, GroupCell};
@@ -107,7 +109,7 @@ impl GroupRouter {
             Found::Remote(remote) => remote.topic,
         };
         if let Some(topic) = topic.filter(|_| !self.ignores_topic_minimum) {
-            let minimum = self.directory.policies.min_for_write(topic, || self.status());
+            let minimum = self.directory.policies.min_for_write(topic, || self.voters());
             let minimum = minimum.ok_or(ProposeError::Expired { group, deadline })?;
             return Ok(Condition { min_in_sync: condition.min_in_sync.max(minimum), ..condition });
         }
@@ -115,6 +117,14 @@ impl GroupRouter {
             return Err(ProposeError::OlderCluster { group, version });
         }
         Ok(condition)
+    }
+
+    /// The leader's report comes first: a route counts learners too, and a replica that has not started knows no members.
+    fn voters(&self) -> BTreeSet<NodeId> {
+        match self.leaders().of(self.id) {
+            Some(led) => led.voters().collect(),
+            None => voter_nodes(&self.status().configuration).into_iter().collect(),
+        }
     }
 
     fn needs_stamp(&self) -> bool {
