@@ -2,12 +2,15 @@
 //!
 //! Promise: no topic that has a partition left is deleted, and no change is taken back.
 
-use polyraft_core::cluster::registry::Registry;
+use polyraft_core::cluster::registry::{Registry, RegistryError};
 use polyraft_core::cluster::topic::{Topic, TopicConfig};
 use polyraft_core::error::with_causes;
 
 use crate::MetadataError;
 use crate::node::Node;
+
+/// How often a change is repeated because the registry has not answered.
+const SILENCES_MAX: u32 = 2;
 
 /// `known` is this node's registry from before the recovery, which may be older than the survivor's as well as newer. A change that fails
 /// is logged: the plan has said that it may be missing.
@@ -28,14 +31,31 @@ pub(super) async fn repeat_changes(node: &Node, known: &Registry, recovered: &Re
     }
 }
 
-/// The survivors may be too few for a new spread. The settings must not be lost with it: an old retention deletes data.
+/// The survivors may be too few for a new spread or minimum. The settings must not be lost with those: an old retention deletes data.
 async fn alter(node: &Node, topic: &Topic, later: &TopicConfig) -> Result<(), MetadataError> {
-    let (id, epoch) = (topic.id(), topic.epoch());
-    let Err(error) = node.alter_topic(id, epoch, later.clone()).await else { return Ok(()) };
-    let mut config = later.clone();
-    config.spread = topic.config().spread.clone();
-    config.voters_max = topic.config().voters_max;
-    config.min_in_sync = later.min_in_sync.map(|it| it.min(config.spread.voters));
-    tracing::warn!(topic = topic.name(), %error, "a topic's change is repeated with its earlier spread");
-    node.alter_topic(id, epoch, config).await.map(drop)
+    let earlier = topic.config();
+    let mut same_spread = later.clone();
+    same_spread.spread = earlier.spread.clone();
+    same_spread.voters_max = earlier.voters_max;
+    same_spread.min_in_sync = later.min_in_sync.map(|it| it.min(earlier.spread.voters));
+    let mut same_minimum = same_spread.clone();
+    same_minimum.min_in_sync = earlier.min_in_sync;
+    let mut fallbacks = [same_spread, same_minimum].into_iter();
+    let (mut config, mut silences) = (later.clone(), 0);
+    loop {
+        let Err(error) = node.alter_topic(topic.id(), topic.epoch(), config.clone()).await else {
+            return Ok(());
+        };
+        match &error {
+            MetadataError::Registry(RegistryError::Unavailable(_)) if silences < SILENCES_MAX => {
+                silences += 1;
+            }
+            MetadataError::Registry(RegistryError::Unavailable(_))
+            | MetadataError::StaleEpoch { .. } => return Err(error),
+            _ => {
+                tracing::warn!(topic = topic.name(), %error, "a topic's change does not fit the survivors in full");
+                config = fallbacks.next().ok_or(error)?;
+            }
+        }
+    }
 }
