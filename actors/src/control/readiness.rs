@@ -82,7 +82,8 @@ fn reasons(
         let (groups, registry) =
             (parts.directory.groups().into_iter(), parts.registry_view().newest());
         let leads_none = LazyCell::new(|| leads_none_outside_topics(parts));
-        for (id, cell) in groups.filter(|(id, cell)| counts(*id) && !cell.has_left()) {
+        for (id, cell) in groups.filter(|(id, cell)| counts(*id) && is_counted_on(parts, *id, cell))
+        {
             let is_new_ignored = arrival.is_empty() && (has_registry || id == REGISTRY_GROUP);
             let is_worse = has_worse_links || refuses_callers(parts, (id, &cell)) && *leads_none;
             let Some(why) = replica_trouble(parts, (id, &cell), is_new_ignored, is_worse) else {
@@ -130,6 +131,15 @@ fn reasons(
     reasons
 }
 
+/// A replica whose factory blocks has sent its callers away, but the others miss its vote. If the group has stopped, no node does better.
+fn is_counted_on(parts: &NodeParts, id: GroupId, cell: &GroupCell) -> bool {
+    !cell.has_left() || cell.storage.awaits_factory.load(SeqCst) && is_led_elsewhere(parts, id)
+}
+
+fn is_led_elsewhere(parts: &NodeParts, id: GroupId) -> bool {
+    parts.directory.leaders.of(id).is_some_and(|led| led.leader != parts.node) && parts.commits(id)
+}
+
 fn is_outside_topics(status: &GroupStatus) -> bool {
     status.group != REGISTRY_GROUP && PartitionName::kind_of(&status.name).is_empty()
 }
@@ -174,9 +184,7 @@ fn are_all_stuck_and_serving(parts: &NodeParts, (id, cell): (GroupId, &GroupCell
         let conditions = parts.directory.fitness.conditions();
         conditions.reaches(*node) && conditions.keeps_up(*node)
     };
-    let is_led_elsewhere =
-        parts.directory.leaders.of(id).is_some_and(|led| led.leader != parts.node);
-    is_led_elsewhere && parts.commits(id) && !voters.iter().any(does_better)
+    is_led_elsewhere(parts, id) && !voters.iter().any(does_better)
 }
 
 /// A line for each group that this node's callers use without a replica here, and that its own links keep from them. A group

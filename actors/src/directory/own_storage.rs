@@ -21,6 +21,8 @@ pub(crate) struct StorageFacts {
     is_known: AtomicBool,
     is_own: AtomicBool,
     has_snapshots: AtomicBool,
+    /// Whether the replica has been waiting for a new machine for long.
+    pub awaits_factory: AtomicBool,
     /// A job that imports or destroys holds a clone.
     jobs: Arc<()>,
 }

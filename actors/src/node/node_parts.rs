@@ -223,8 +223,7 @@ pub struct NodeParts {
 /// What is set while the node runs.
 #[derive(Default)]
 pub struct Slots {
-    /// One for each factory that may run.
-    pub(crate) factory_permits: std::sync::OnceLock<Arc<tokio::sync::Semaphore>>,
+    pub(crate) factory_permits: crate::supervisor::rebuild::FactoryPermits,
     pub(crate) disk: DiskHandle,
     pub(crate) cluster: ClusterHandle,
     actors: RwLock<Option<NodeActors>>,

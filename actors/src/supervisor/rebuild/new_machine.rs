@@ -1,12 +1,15 @@
 //! New machine: calls the user's factory on a worker, before a group's actors start.
 //!
-//! Promise: factories that block hold half of the workers at most, and so stop no running replica. The callers of a replica that
-//! waits go to other nodes.
+//! Promise: factories that block hold half of the workers at most, and so stop no running replica. Those of one kind leave room
+//! for other kinds. The callers of a replica that waits go to other nodes.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use polyraft_core::cluster::registry::REGISTRY_GROUP;
+use polyraft_core::cluster::topic::PartitionName;
 use polyraft_core::ids::GroupId;
 use polyraft_core::ports::state_machine::StateMachine;
 use tokio::runtime::Handle;
@@ -44,29 +47,54 @@ pub(super) async fn make(
     if group == REGISTRY_GROUP {
         return call_factory(parts, cell);
     }
+    let is_called = AtomicBool::new(false);
     let mut making = std::pin::pin!(async {
-        let permit = factory_permits(parts).acquire_owned().await;
+        let permits = parts.slots.factory_permits.take(parts, cell).await;
+        is_called.store(true, SeqCst);
         let job = move |parts: &NodeParts, cell: &GroupCell| {
-            let _permit = permit;
+            let _permits = permits;
             call_factory(parts, cell)
         };
         on_worker(parts, cell, job).await
     });
     let mut warn_at = Instant::now();
-    loop {
-        if let Ok(made) = timeout(QUICK_MAX, &mut making).await {
-            return made;
+    let made = loop {
+        match timeout(QUICK_MAX, &mut making).await {
+            Ok(made) => break made,
+            Err(_) if parts.is_stopping() || cell.is_out() => break Err(RebuildError::Interrupted),
+            Err(_) => cell.storage.awaits_factory.store(true, SeqCst),
         }
         // Again each time: a node that has just started may not know the routes yet.
         parts.directory.divert_callers(cell);
-        if Instant::now() >= warn_at {
+        if is_called.load(SeqCst) && Instant::now() >= warn_at {
             warn_at = Instant::now() + WARNING_INTERVAL;
-            tracing::warn!(%group, "a replica waits for its factory, or for a free apply thread");
+            tracing::warn!(%group, "a replica waits for its factory, and others may wait behind it");
         }
-    }
+    };
+    cell.storage.awaits_factory.store(false, SeqCst);
+    made
 }
 
-fn factory_permits(parts: &NodeParts) -> Arc<Semaphore> {
-    let count = (parts.workers.threads_max() / 2).clamp(1, Semaphore::MAX_PERMITS);
-    parts.slots.factory_permits.get_or_init(|| Arc::new(Semaphore::new(count))).clone()
+/// Limits the factories that run at once: to half of the workers, and those of one kind to three quarters of that.
+#[derive(Default)]
+pub(crate) struct FactoryPermits {
+    of_node: OnceLock<Arc<Semaphore>>,
+    by_kind: Mutex<BTreeMap<String, Arc<Semaphore>>>,
+}
+
+impl FactoryPermits {
+    /// The factory may run while the result is held.
+    async fn take(&self, parts: &NodeParts, cell: &GroupCell) -> impl Send + use<> {
+        let count = (parts.workers.threads_max() / 2).clamp(1, Semaphore::MAX_PERMITS);
+        let kind = cell.with_status(|status| PartitionName::kind_of(&status.name).to_owned());
+        let of_node = self.of_node.get_or_init(|| Arc::new(Semaphore::new(count))).clone();
+        let of_kind = {
+            let mut by_kind = self.by_kind.lock().unwrap_or_else(PoisonError::into_inner);
+            by_kind
+                .entry(kind)
+                .or_insert_with(|| Arc::new(Semaphore::new(count - count / 4)))
+                .clone()
+        };
+        (of_kind.acquire_owned().await, of_node.acquire_owned().await)
+    }
 }
