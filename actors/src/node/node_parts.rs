@@ -59,6 +59,7 @@ use crate::proposals::proposal_trace::TraceSink;
 use crate::runtime::address::{Address, mailbox};
 use crate::runtime::clock::Clock;
 use crate::runtime::entropy::Entropy;
+use crate::runtime::factory_permits::FactoryPermits;
 use crate::runtime::guard::{Down, Kill};
 use crate::runtime::inbox::WokenInboxes;
 use crate::runtime::memory_budget::MemoryBudget;
@@ -223,7 +224,7 @@ pub struct NodeParts {
 /// What is set while the node runs.
 #[derive(Default)]
 pub struct Slots {
-    pub(crate) factory_permits: crate::supervisor::rebuild::FactoryPermits,
+    pub(crate) factory_permits: FactoryPermits,
     pub(crate) disk: DiskHandle,
     pub(crate) cluster: ClusterHandle,
     actors: RwLock<Option<NodeActors>>,

@@ -3,6 +3,7 @@
 pub mod address;
 pub mod clock;
 pub mod entropy;
+pub(crate) mod factory_permits;
 pub mod gauge_share;
 pub mod guard;
 pub mod inbox;

@@ -28,7 +28,6 @@ use polyraft_core::raft::replica::{Replica, ReplicaConfig};
 use polyraft_core::status::GroupStatus;
 use tokio::sync::oneshot;
 
-pub(crate) use self::new_machine::FactoryPermits;
 use self::new_machine::NewMachine;
 use crate::apply::machine_lease::MachineLease;
 use crate::apply::scheduler::ApplyScheduler;

@@ -1,11 +1,9 @@
 //! New machine: calls the user's factory on a worker, before a group's actors start.
 //!
-//! Promise: factories that block hold half of the workers at most, and so stop no running replica. Those of one kind leave room
-//! for other kinds. The callers of a replica that waits go to other nodes.
+//! Promise: factories that block stop no running replica. The callers of a replica that waits go to other nodes.
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use polyraft_core::cluster::registry::REGISTRY_GROUP;
@@ -13,7 +11,6 @@ use polyraft_core::cluster::topic::PartitionName;
 use polyraft_core::ids::GroupId;
 use polyraft_core::ports::state_machine::StateMachine;
 use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
 use super::RebuildError;
@@ -49,7 +46,9 @@ pub(super) async fn make(
     }
     let is_called = AtomicBool::new(false);
     let mut making = std::pin::pin!(async {
-        let permits = parts.slots.factory_permits.take(parts, cell).await;
+        let (name, threads) = (cell.status().name, parts.workers.threads_max());
+        let permits =
+            parts.slots.factory_permits.take(PartitionName::kind_of(&name), threads).await;
         is_called.store(true, SeqCst);
         let job = move |parts: &NodeParts, cell: &GroupCell| {
             let _permits = permits;
@@ -73,28 +72,4 @@ pub(super) async fn make(
     };
     cell.storage.awaits_factory.store(false, SeqCst);
     made
-}
-
-/// Limits the factories that run at once: to half of the workers, and those of one kind to three quarters of that.
-#[derive(Default)]
-pub(crate) struct FactoryPermits {
-    of_node: OnceLock<Arc<Semaphore>>,
-    by_kind: Mutex<BTreeMap<String, Arc<Semaphore>>>,
-}
-
-impl FactoryPermits {
-    /// The factory may run while the result is held.
-    async fn take(&self, parts: &NodeParts, cell: &GroupCell) -> impl Send + use<> {
-        let count = (parts.workers.threads_max() / 2).clamp(1, Semaphore::MAX_PERMITS);
-        let kind = cell.with_status(|status| PartitionName::kind_of(&status.name).to_owned());
-        let of_node = self.of_node.get_or_init(|| Arc::new(Semaphore::new(count))).clone();
-        let of_kind = {
-            let mut by_kind = self.by_kind.lock().unwrap_or_else(PoisonError::into_inner);
-            by_kind
-                .entry(kind)
-                .or_insert_with(|| Arc::new(Semaphore::new(count - count / 4)))
-                .clone()
-        };
-        (of_kind.acquire_owned().await, of_node.acquire_owned().await)
-    }
 }
