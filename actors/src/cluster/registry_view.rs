@@ -6,8 +6,9 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use polyraft_core::cluster::registry::Registry;
-use polyraft_core::cluster::registry::feed::{History, MetadataChange, Update};
+use polyraft_core::cluster::registry::feed::{History, MetadataChange, Position, Update};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -84,6 +85,12 @@ impl RegistryView {
         let next =
             view.history.between(revision, newest).and_then(|mut changes| changes.next().cloned());
         (revision < newest).then(|| next.ok_or_else(|| view.registry.clone()))
+    }
+
+    /// The answer to a peer that is behind this view, unless only a replica can give it.
+    pub(crate) fn answer(&self, at: &Position) -> Option<Bytes> {
+        let view = self.view();
+        view.history.answer_from_copy(&view.registry, at)
     }
 
     /// Takes over what is new. Several readers may bring the same changes.

@@ -201,8 +201,7 @@ impl Reconciler {
                 RegistryBody::State(registry_client::read_here(&parts, position.encode()).await)
             }),
             RegistryBody::FollowUnconfirmed(at) => self.answer(from, request, ctx, async move {
-                registry_client::await_own(&parts).await;
-                let state = registry_client::read_own(&parts, &at).await;
+                let state = peer_registries::answer(&parts, &at).await;
                 RegistryBody::State(state.ok_or_else(|| "its replica does not answer".into()))
             }),
             // A node that cannot store anything must not get replicas.

@@ -25,7 +25,7 @@ struct Known {
     minimums: BTreeMap<TopicId, u8>,
     /// Until a quorum has confirmed the registry, a topic that it lacks may be newer than it.
     is_confirmed: bool,
-    /// This node, and the peers whose replicas of the registry it has read since its start, or that have none.
+    /// This node, and the peers whose copies of the registry it has read since its start.
     heard: BTreeSet<NodeId>,
     /// Of connected peers: the failure domains not shared with this node, then the round trip.
     distances: BTreeMap<NodeId, (usize, u64)>,

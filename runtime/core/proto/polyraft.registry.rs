@@ -1162,6 +1162,21 @@ pub struct Recover {
     /// likewise: the replicas that the survivors have
     #[prost(message, repeated, tag = "4")]
     pub held: ::prost::alloc::vec::Vec<StoredGroup>,
+    /// likewise, from cluster version 14 on
+    #[prost(message, optional, tag = "5")]
+    pub topics: ::core::option::Option<KnownTopics>,
+}
+/// The topics of the newest registry that a survivor has read.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct KnownTopics {
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    /// of all
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub ids: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// those that were changed last
+    #[prost(message, repeated, tag = "3")]
+    pub latest: ::prost::alloc::vec::Vec<Topic>,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

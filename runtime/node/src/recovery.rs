@@ -14,7 +14,6 @@
 mod applying;
 mod facts;
 mod replacing;
-mod topics;
 mod verdicts;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -515,7 +515,7 @@ fn a_recovery_keeps_a_version_that_only_a_node_without_replicas_has_read() {
         cluster.restart(1, behind);
         sleep(DEADLINE).await;
         let survivor = cluster.node(1).api.clone();
-        assert_eq!(survivor.metadata().required_version(group), 0);
+        assert_eq!(survivor.metadata().required_version(group), 2, "node 8 has told it");
         let plan = survivor.plan_recovery((2..=7).map(NodeId::new), []).await.unwrap();
         survivor.recover(&plan).await.unwrap();
         assert_eq!(survivor.read_metadata().await.unwrap().required_version(group), 2);

@@ -174,40 +174,48 @@ fn a_peer_with_an_old_registry_lets_no_write_pass_below_the_minimum() {
     });
 }
 
-/// Node 5 has read the changes from node 4, but its own replica of the registry lacks them.
+/// Node 5 has read the changes from node 3, but no replica that is left has them. Node 4 hears of them only from node 5.
 #[test]
-fn a_recovery_keeps_the_changes_of_topics_that_its_node_has_read() {
+fn a_recovery_keeps_the_changes_of_topics_that_any_survivor_has_read() {
     simulate(async {
         let mut cluster = start("aaaaa").await;
-        let node = cluster.node(4).api.clone();
-        let create = |name| node.create_topic(spec(name).pin(0, [3, 4, 5].map(NodeId::new)));
+        let (node, pins) = (cluster.node(3).api.clone(), [3, 4, 5].map(NodeId::new));
+        let create = |name| node.create_topic(spec(name).pin(0, pins));
         let [altered, deleted] = [create("a").await.unwrap(), create("d").await.unwrap()];
         let grown = create("g").await.unwrap();
         tokio::time::sleep(DEADLINE).await;
-        let remains = cluster.crash_node(5).await;
+        let remains = [cluster.crash_node(4).await, cluster.crash_node(5).await];
         let mut config = altered.config().clone();
-        config.min_in_sync = Some(3);
-        node.alter_topic(altered.id(), altered.epoch(), config.clone()).await.unwrap();
-        config.spread.voters = 4;
-        node.alter_topic(grown.id(), grown.epoch(), config).await.unwrap();
+        (config.min_in_sync, config.spread.voters) = (Some(3), 4);
+        node.alter_topic(altered.id(), altered.epoch(), config).await.unwrap();
+        node.add_partitions(grown.id(), grown.epoch(), [1]).await.unwrap();
         node.delete_topic(deleted.id(), deleted.epoch()).await.unwrap();
+        node.create_topic(spec("n")).await.unwrap();
         drop(node);
-        for id in 1..=3 {
+        for id in 1..=2 {
             cluster.crash_node(id).await;
         }
+        let [fourth, fifth] = remains;
         tokio::time::sleep(DEADLINE).await;
-        cluster.restart(5, remains);
+        cluster.restart(5, fifth);
         tokio::time::sleep(DEADLINE).await;
-        cluster.crash_node(4).await;
+        cluster.crash_node(3).await;
+        cluster.restart(4, fourth);
         tokio::time::sleep(DEADLINE).await;
-        let survivor = &cluster.node(5).api;
-        let plan = survivor.plan_recovery((1..=4).map(NodeId::new), []).await.unwrap();
+        let survivor = &cluster.node(4).api;
+        let plan = survivor.plan_recovery((1..=3).map(NodeId::new), []).await.unwrap();
         survivor.recover(&plan).await.unwrap();
         let registry = survivor.read_metadata().await.unwrap();
         assert_eq!(
-            Vec::from_iter(registry.topics().map(|it| (it.name(), it.min_in_sync()))),
-            [("a", 3), ("g", 3)]
+            Vec::from_iter(registry.topics().map(|it| (
+                it.name(),
+                it.min_in_sync(),
+                it.partitions()
+            ))),
+            [("a", 3, 1), ("g", 2, 2), ("n", 2, 1)]
         );
+        let lost = registry.lost_partitions().map(|(topic, index)| (topic.name(), index));
+        assert_eq!(Vec::from_iter(lost), [("g", 1), ("n", 0)]);
         cluster.stop().await;
     });
 }

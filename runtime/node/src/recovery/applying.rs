@@ -15,7 +15,8 @@ use polyraft_actors::control::maintenance::{Outcome, Refused, Unavailable, call,
 use polyraft_actors::control::{checked_change, machine_calls, registry_client};
 use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_core::cluster::registry::{
-    Command, REGISTRY_GROUP, Recovery, Refusal, Registry, RegistryError, StoredGroup, codec,
+    Command, KnownTopics, REGISTRY_GROUP, Recovery, Refusal, Registry, RegistryError, StoredGroup,
+    codec,
 };
 use polyraft_core::entry::Member;
 use polyraft_core::ids::{GroupId, NodeId, ReplicaId};
@@ -24,7 +25,7 @@ use polyraft_core::maintenance::proto::{Directory, GiveUp, Recover};
 
 use super::facts::{Facts, highest, nothing_to_recover};
 use super::verdicts::Verdicts;
-use super::{Fate, GroupRecovery, RecoveryPlan, Survivor, topics};
+use super::{Fate, GroupRecovery, RecoveryPlan, Survivor};
 use crate::backup::transfer::each;
 use crate::node::Node;
 
@@ -61,8 +62,6 @@ pub(super) async fn apply(node: &Node, plan: &RecoveryPlan) -> Outcome<RecoveryP
     let (facts, left) = left_of(node, plan, &mut verdicts).await?;
     recover_registry(node, &facts, &left).await?;
     let registry = record_versions(node, &left).await?;
-    // Before the groups serve: an old minimum or retention must not apply to them.
-    topics::repeat_changes(node, &facts.registry, &registry).await;
     let groups = left.groups.iter().filter(|it| it.group != REGISTRY_GROUP.get());
     let steps = groups.filter_map(|GroupRecovery { group, title, fate }| {
         let Fate::Recovered(survivor) = fate else { return None };
@@ -151,6 +150,7 @@ async fn recover_registry(node: &Node, facts: &Facts, left: &RecoveryPlan) -> Ou
             recovery.survivors =
                 facts.alive.iter().map(|(id, data)| (*id, (address(*id), *data))).collect();
             recovery.held = facts.groups.keys().filter_map(|group| held(facts, *group)).collect();
+            recovery.topics = KnownTopics::of(&facts.registry);
             let command = codec::encode_command(&Command::Recover(Box::new(recovery)));
             force(node, survivor.node, Recover { command, ..recover_from(*group, survivor) })
                 .await?;

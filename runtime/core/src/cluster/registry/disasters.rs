@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    GroupRecord, Layout, NodeRecord, NodeState, Placement, REGISTRY_GROUP, Refusal, Registry,
-    ReplicaRecord, ReplicaState, Restoration, StoredGroup,
+    GroupRecord, KnownTopics, Layout, NodeRecord, NodeState, Placement, REGISTRY_GROUP, Refusal,
+    Registry, ReplicaRecord, ReplicaState, Restoration, StoredGroup,
 };
 use crate::cluster::cluster_version::{WITH_BACKUPS, WITH_MOMENTS};
 use crate::cluster::topic::{PartitionName, Topic};
@@ -28,6 +28,8 @@ pub struct Recovery {
     pub survivors: BTreeMap<NodeId, (String, u64)>,
     /// Likewise: each group with the replicas that those nodes have.
     pub held: Vec<StoredGroup>,
+    /// Likewise: the topics of the newest registry that any of them has read.
+    pub topics: Option<KnownTopics>,
 }
 
 impl Registry {
@@ -171,7 +173,8 @@ impl Registry {
 
     /// Never refuses: a recovered registry applies it before anybody can ask.
     pub(super) fn recover(&mut self, recovery: Recovery) {
-        let Recovery { dead, lost, survivors, held } = recovery;
+        let Recovery { dead, lost, survivors, held, topics } = recovery;
+        let revision = self.revision;
         let is_behind = !survivors.is_empty() && !Mutation::RegistryTrusted.is_on();
         if is_behind {
             self.revision += NUMBERS_SKIPPED;
@@ -179,7 +182,13 @@ impl Registry {
         }
         dead.into_iter().for_each(|(node, data)| self.give_up(node, data, is_behind));
         if is_behind {
+            let groups = held.iter().map(|it| it.group);
+            let adopted = Vec::from_iter(groups.filter(|it| !self.groups.contains_key(it)));
             self.adopt_groups(held);
+            if let Some(known) = topics {
+                self.catch_up_topics(&known, revision);
+                adopted.into_iter().for_each(|group| self.adopt_partition(group));
+            }
         }
         for group in lost.into_iter().filter(|group| *group != REGISTRY_GROUP) {
             self.change_group(group, |record| record.is_removed = true);

@@ -115,16 +115,10 @@ impl History {
         Some(self.changes.range(self.changes.len().checked_sub(count)?..))
     }
 
-    /// The answer to a reader, of a registry that is at `revision` and has the rows of `state`.
-    pub(super) fn answer(
-        &self,
-        state: &dyn State,
-        hashes: &RowHashes,
-        revision: u64,
-        at: &Position,
-    ) -> Result<Bytes, StateError> {
-        let changes = self.between(at.since, revision).filter(|_| at.since > 0);
-        let is_reset = changes.is_none() && at.since < revision;
+    /// The first changes after `since`, and their bytes. It says `is_reset` if some are gone.
+    fn changes_page(&self, since: u64, revision: u64) -> (proto::News, usize) {
+        let changes = self.between(since, revision).filter(|_| since > 0);
+        let is_reset = changes.is_none() && since < revision;
         let (mut news, mut bytes) = (proto::News { revision, is_reset, ..Default::default() }, 0);
         for change in changes.into_iter().flatten() {
             news.has_more = bytes >= PAGE_BYTES;
@@ -134,6 +128,35 @@ impl History {
             bytes += change.0.encoded_len();
             news.deltas.push((*change.0).clone());
         }
+        (news, bytes)
+    }
+
+    /// The answer to a reader from a node's copy of the registry, whose latest changes these are. `None` if the copy has nothing
+    /// new, or the reader needs pages of rows, which only a replica has.
+    pub fn answer_from_copy(&self, copy: &Registry, at: &Position) -> Option<Bytes> {
+        if at.since >= copy.revision || !at.after.is_empty() {
+            return None;
+        }
+        let (news, _) = self.changes_page(at.since, copy.revision);
+        if !news.is_reset {
+            return Some(
+                proto::Snapshot { news: Some(news), ..Default::default() }.encode_to_vec().into(),
+            );
+        }
+        let may_fit = copy.groups.len() * ROW_OVERHEAD_BYTES <= CHANGE_BYTES_MAX;
+        may_fit.then(|| codec::encode_registry(copy)).filter(|it| it.len() <= CHANGE_BYTES_MAX)
+    }
+
+    /// The answer to a reader, of a registry that is at `revision` and has the rows of `state`.
+    pub(super) fn answer(
+        &self,
+        state: &dyn State,
+        hashes: &RowHashes,
+        revision: u64,
+        at: &Position,
+    ) -> Result<Bytes, StateError> {
+        let (mut news, mut bytes) = self.changes_page(at.since, revision);
+        let is_reset = news.is_reset;
         if is_reset || !at.after.is_empty() && !news.has_more {
             let from = if is_reset { Bound::Unbounded } else { Bound::Excluded(&at.after[..]) };
             state.scan(from, Bound::Unbounded, false, &mut |key, value| {

@@ -4,7 +4,7 @@ use super::{
     CodecError, id, layouts, nodes, placement_from_proto, placement_to_proto, proto, raw_nodes,
     stored_from_proto, stored_to_proto,
 };
-use crate::cluster::registry::{Recovery, Restoration};
+use crate::cluster::registry::{KnownTopics, Recovery, Restoration};
 use crate::ids::{GroupId, NodeId};
 
 pub(super) fn restoration_to_proto(it: &Restoration) -> proto::Restore {
@@ -54,6 +54,11 @@ pub(super) fn recovery_to_proto(it: &Recovery) -> proto::Recover {
         lost: it.lost.iter().map(|group| group.get()).collect(),
         survivors: it.survivors.iter().map(|(node, (at, data))| place(node, at, data)).collect(),
         held: it.held.iter().map(stored_to_proto).collect(),
+        topics: it.topics.as_ref().map(|known| proto::KnownTopics {
+            revision: known.revision,
+            ids: known.ids.iter().copied().map(layouts::topic_id_to_proto).collect(),
+            latest: known.latest.iter().map(layouts::topic_to_proto).collect(),
+        }),
     }
 }
 
@@ -65,5 +70,14 @@ pub(super) fn recovery_from_proto(raw: proto::Recover) -> Result<Recovery, Codec
         lost: raw.lost.into_iter().map(|it| id(it, GroupId::new)).collect::<Result<_, _>>()?,
         survivors: raw.survivors.into_iter().map(survivor).collect::<Result<_, CodecError>>()?,
         held: raw.held.into_iter().map(stored_from_proto).collect::<Result<_, _>>()?,
+        topics: raw.topics.map(known_topics_from_proto).transpose()?,
+    })
+}
+
+fn known_topics_from_proto(raw: proto::KnownTopics) -> Result<KnownTopics, CodecError> {
+    Ok(KnownTopics {
+        revision: raw.revision,
+        ids: raw.ids.iter().map(|it| layouts::topic_id_from_proto(it)).collect::<Result<_, _>>()?,
+        latest: raw.latest.into_iter().map(layouts::topic_from_proto).collect::<Result<_, _>>()?,
     })
 }

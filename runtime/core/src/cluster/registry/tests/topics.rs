@@ -305,3 +305,34 @@ fn a_warning_names_topic_and_partition() {
     let warnings = balancer::plan(log.registry(), &usages, Measure::Count).warnings;
     assert!(warnings[0].ends_with("on a dead node: group orders/0"), "{warnings:?}");
 }
+
+/// Node 1 has partition 2 of a topic of which the registry's survivor knows one partition. Nobody has read more.
+#[test]
+fn a_partition_that_outlives_its_record_never_gets_a_second_group() {
+    use crate::cluster::cluster_version::{WITH_BACKUPS, WITH_MACHINES};
+    for version in [WITH_BACKUPS, WITH_MACHINES] {
+        let mut log = labelled(&["a"; 3]);
+        log.apply(&Command::RaiseVersion { version, nodes: ids(&[1, 2, 3]) }).unwrap();
+        let topic = create(&mut log, spec("t").voters(1), 3);
+        let (group, replica) =
+            (GroupId::new(FIRST_GROUP.get() + 99), ReplicaId::new(u32::MAX.into()));
+        let members = vec![Member { replica, node: node(1) }];
+        let name = topic.group_name(2);
+        let recovery = Recovery {
+            dead: [(node(2), 2), (node(3), 3)].into(),
+            survivors: [(node(1), ("host1:7400".into(), 1))].into(),
+            held: vec![StoredGroup { group, name, members, is_everywhere: true }],
+            topics: KnownTopics::of(log.registry()),
+            ..Recovery::default()
+        };
+        log.apply(&Command::Recover(Box::new(recovery))).unwrap();
+        let topic = log.registry().topic("t").unwrap();
+        assert_eq!(log.registry().partition(topic, 2), Some(group));
+        if version == WITH_MACHINES {
+            assert_eq!((topic.partitions(), &log.group(group).placement), (3, &on(&[1])));
+        } else {
+            let grown = TopicDraft::grow(topic, vec![1.into(), 2.into()], 2).unwrap();
+            assert_eq!(command(&log, &[grown], 1), Err(MetadataError::DuplicatePartition(2)));
+        }
+    }
+}
