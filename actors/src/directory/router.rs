@@ -512,8 +512,9 @@ impl GroupRouter {
             }
             Ok(Some(Some(answer))) => answer,
             Err(_) if is_awaited => Err(ReadError::TimedOut { group, deadline }),
-            Ok(_) | Err(_) => {
-                attempts.stuck_on = attempts.stuck_on.or((!self.keeps_up(at)).then_some(at));
+            unanswered => {
+                let may_hang = unanswered.is_err() || !self.keeps_up(at);
+                attempts.stuck_on = attempts.stuck_on.or(may_hang.then_some(at));
                 Err(ReadError::Stopped { group })
             }
         };

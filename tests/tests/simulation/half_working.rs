@@ -1,6 +1,7 @@
 //! Goal: clients go on beside a half-working replica, or the verdict says why not.
 //! Method: four nodes in memory with virtual time; the fourth has no replica of the group.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -379,34 +380,41 @@ fn nodes_stay_ready_if_each_has_a_stuck_replica_and_all_groups_go_on() {
     });
 }
 
-/// Each replica hangs as soon as the query is sent to it.
+/// Each replica hangs as soon as the query is sent to it. Node 4 has none, and its attempts end before any verdict.
 #[test]
 fn a_query_that_hangs_leaves_a_replica_that_serves() {
-    simulate(async {
-        let (sent, mut receivers) = tokio::sync::mpsc::channel(64);
-        let mut options = MemoryOptions::new(Threads::One, 1);
-        options.observe = Arc::new(move |_, to, _, frame| {
-            if frame.windows(7).any(|it| it == b"endless") {
-                sent.try_send(to.get()).unwrap();
+    for (caller, deadline) in [(2, 4 * SETTLED), (4, Duration::from_secs(2))] {
+        simulate(async {
+            let (sent, mut receivers) = tokio::sync::mpsc::channel(64);
+            let mut options = MemoryOptions::new(Threads::One, 1);
+            options.observe = Arc::new(move |_, to, _, frame| {
+                if frame.windows(7).any(|it| it == b"endless") {
+                    sent.try_send(to.get()).unwrap();
+                }
+            });
+            let (cluster, _) = start_with_group(options, 4, (NAME, 3)).await;
+            sleep(SETTLED).await;
+            let hang = |node, hangs| cluster.node(node).gate.shut(ActorKind::Applier, hangs);
+            let mut hung = BTreeSet::from_iter((caller <= 3).then_some(caller));
+            hung.iter().for_each(|node| hang(*node, true));
+            let reader = handle(&cluster, caller).with_deadline(deadline);
+            let mut read = std::pin::pin!(reader.read("endless"));
+            loop {
+                tokio::select! {
+                    biased;
+                    Some(node) = receivers.recv() => {
+                        hung.insert(node);
+                        hang(node, true);
+                    }
+                    answer = &mut read => break assert!(answer.is_err()),
+                }
             }
+            let spared = (1..=3).find(|node| !hung.contains(node)).expect("one is spared");
+            handle(&cluster, spared).propose(command(1)).await.unwrap();
+            (1..=3).for_each(|node| hang(node, false));
+            cluster.stop().await;
         });
-        let (cluster, _) = start_with_group(options, 3, (NAME, 3)).await;
-        sleep(SETTLED).await;
-        let hang = |node, hangs| cluster.node(node).gate.shut(ActorKind::Applier, hangs);
-        hang(2, true);
-        let reader = handle(&cluster, 2).with_deadline(4 * SETTLED);
-        let mut read = std::pin::pin!(reader.read("endless"));
-        loop {
-            tokio::select! {
-                biased;
-                Some(node) = receivers.recv() => hang(node, true),
-                answer = &mut read => break assert!(answer.is_err()),
-            }
-        }
-        handle(&cluster, 3).propose(command(1)).await.expect("its replica was spared");
-        (1..=3).for_each(|node| hang(node, false));
-        cluster.stop().await;
-    });
+    }
 }
 
 /// The second group is stuck only briefly, which must not pass for a starved processor.

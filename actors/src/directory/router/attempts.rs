@@ -21,7 +21,7 @@ pub(super) struct Attempts {
     detours: u32,
     /// The nodes whose last answer was that their replica is faulted.
     faulted: BTreeSet<NodeId>,
-    /// The first node whose stuck replica has left a query unanswered. The query may be the cause.
+    /// The first node that has left a query unanswered for long, or whose replica has got stuck. The query may be the cause.
     pub stuck_on: Option<NodeId>,
 }
 
