@@ -55,7 +55,8 @@ def differences(load: str, counts: Counts, stored: Counts) -> list[str]:
     """Prints each count, and returns the names of those beyond the tolerance."""
     beyond = []
     for name, count in counts.items():
-        change = count / stored[name] - 1 if name in stored else float("inf")
+        before = stored.get(name)
+        change = 0.0 if count == before else count / before - 1 if before else float("inf")
         print(f"{load:12} {name:24} {count:14.3f} {change:+7.1%}", flush=True)
         beyond += [name] if abs(change) > TOLERANCE else []
     return beyond
