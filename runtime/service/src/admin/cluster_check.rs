@@ -21,9 +21,8 @@ use crate::cluster::change_refusal;
 use crate::cluster::cluster_view::{ClusterView, HealthView};
 use crate::cluster::wording;
 
-/// The time in which a node that starts hears of all running peers, and of their leaders.
+/// The time in which a node that starts hears of all running peers, and of their leaders. Before that, it would name false causes.
 const STARTING_MAX: Duration = Duration::from_secs(2);
-const STARTING_POLL: Duration = Duration::from_millis(200);
 
 pub(crate) async fn check(
     State(node): State<Node>,
@@ -34,9 +33,11 @@ pub(crate) async fn check(
         Ok(without) => without,
         Err(rule) => return (StatusCode::BAD_REQUEST, rule),
     };
+    tokio::time::sleep(STARTING_MAX.saturating_sub(node.fitness().uptime())).await;
     // Before the survey: a registry that appears meanwhile is not in it.
     let is_bootstrapping = is_bootstrapping(&node);
-    let (health, view) = survey(&node).await;
+    let health = node.health().await;
+    let view = ClusterView::of_health(&node, &health).await;
     let mut stopped: BTreeSet<_> = without.iter().copied().map(NodeId::new).collect();
     if !stopped.is_empty() {
         stopped.extend(view.health.iter().flat_map(|it| &it.unheard).copied().map(NodeId::new));
@@ -73,21 +74,6 @@ pub(crate) async fn check(
         }
         false if answer.0 == StatusCode::OK => answer,
         false => with_lines(answer, &seen.unheard_line()),
-    }
-}
-
-/// A node that has just started asks again before it names an outage: its links and the leaders' reports may not be there yet.
-async fn survey(node: &Node) -> (ClusterHealth, ClusterView) {
-    loop {
-        let is_new = node.fitness().uptime() < STARTING_MAX;
-        let health = node.health().await;
-        let view = ClusterView::of_health(node, &health).await;
-        let serves =
-            |it: &HealthView| it.is_confirmed && it.groups().all(|(_, group)| group.takes_writes());
-        if !is_new || view.health.as_ref().is_some_and(serves) {
-            return (health, view);
-        }
-        tokio::time::sleep(STARTING_POLL).await;
     }
 }
 
