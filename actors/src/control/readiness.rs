@@ -35,11 +35,31 @@ const SERVICES_REPORT_WITHIN: Duration = Duration::from_secs(15);
 
 /// Why the node is not ready, one line each; empty if it is.
 pub fn unready(parts: &NodeParts) -> Vec<String> {
-    let mut reasons = unready_except(parts, &BTreeSet::new());
+    let mut reasons = unready_except(parts, &without_machines(parts));
     let refusals = parts.directory.fitness.refusals().into_iter();
     let own = refusals.filter(|(kind, _)| is_served_elsewhere(parts, kind)).map(|(_, why)| why);
     reasons.extend(BTreeSet::from_iter(own));
     reasons
+}
+
+/// The leaderless groups of the kinds whose factories fail here, if another kind serves. No node does better for them, and a load
+/// balancer must keep this one for the other kind.
+fn without_machines(parts: &NodeParts) -> BTreeSet<GroupId> {
+    let kind_of =
+        |cell: &GroupCell| cell.with_status(|it| PartitionName::kind_of(&it.name).to_owned());
+    let mut groups = parts.directory.groups();
+    groups.retain(|(id, _)| *id != REGISTRY_GROUP);
+    let lacking = groups.iter().filter(|(_, cell)| cell.storage.lacks_machine());
+    let failing = BTreeSet::from_iter(lacking.map(|(_, cell)| kind_of(cell)));
+    // At first it may not have heard of the leaders.
+    if failing.is_empty() || parts.clock.now().since_start() < SERVICES_REPORT_WITHIN {
+        return BTreeSet::new();
+    }
+    let (stopped, others): (Vec<_>, Vec<_>) =
+        groups.iter().partition(|(_, cell)| failing.contains(&kind_of(cell)));
+    let is_another_serving = others.iter().any(|(id, _)| parts.commits(*id));
+    let stopped = stopped.into_iter().map(|(id, _)| *id);
+    stopped.filter(|id| is_another_serving && parts.directory.leaders.of(*id).is_none()).collect()
 }
 
 fn is_served_elsewhere(parts: &NodeParts, kind: &str) -> bool {
@@ -131,9 +151,15 @@ fn reasons(
     reasons
 }
 
-/// A replica whose factory blocks has sent its callers away, but the others miss its vote. If the group has stopped, no node does better.
 fn is_counted_on(parts: &NodeParts, id: GroupId, cell: &GroupCell) -> bool {
-    !cell.has_left() || cell.storage.awaits_factory.load(SeqCst) && is_led_elsewhere(parts, id)
+    !cell.has_left() || misses_vote(parts, id, cell)
+}
+
+/// A replica whose factory blocks has sent its callers away, but the others miss its vote. If the group has stopped, no node does better.
+fn misses_vote(parts: &NodeParts, id: GroupId, cell: &GroupCell) -> bool {
+    cell.storage.is_factory_blocked.load(SeqCst)
+        && is_led_elsewhere(parts, id)
+        && parts.directory.leaders.of(id).is_some_and(|led| led.voters().any(|it| it == parts.node))
 }
 
 fn is_led_elsewhere(parts: &NodeParts, id: GroupId) -> bool {
@@ -164,6 +190,9 @@ fn replica_trouble(
     is_new_ignored: bool,
     is_worse: bool,
 ) -> Option<String> {
+    if misses_vote(parts, id, cell) {
+        return Some("its factory blocks".to_owned());
+    }
     let is_cut_off = parts.is_cut_off_from(id);
     let stuck = cell
         .bypass

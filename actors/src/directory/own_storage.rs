@@ -21,8 +21,10 @@ pub(crate) struct StorageFacts {
     is_known: AtomicBool,
     is_own: AtomicBool,
     has_snapshots: AtomicBool,
-    /// Whether the replica has been waiting for a new machine for long.
-    pub awaits_factory: AtomicBool,
+    /// Whether its factory has refused it, or panicked.
+    is_refused: AtomicBool,
+    /// Whether the call for its new machine has lasted for long.
+    pub is_factory_blocked: AtomicBool,
     /// A job that imports or destroys holds a clone.
     jobs: Arc<()>,
 }
@@ -30,7 +32,9 @@ pub(crate) struct StorageFacts {
 impl StorageFacts {
     /// Records what a new machine says of its storage.
     pub fn note(&self, machine: &mut dyn StateMachine) {
-        if machine.missing_machine_reason().is_some() {
+        let is_refused = machine.missing_machine_reason().is_some();
+        self.is_refused.store(is_refused, SeqCst);
+        if is_refused {
             return;
         }
         if let Some(own) = machine.own_storage() {
@@ -38,6 +42,11 @@ impl StorageFacts {
             self.mark_own();
         }
         self.is_known.store(true, SeqCst);
+    }
+
+    /// Whether its factory gives it no machine.
+    pub fn lacks_machine(&self) -> bool {
+        self.is_refused.load(SeqCst) || self.is_factory_blocked.load(SeqCst)
     }
 
     pub fn mark_own(&self) {

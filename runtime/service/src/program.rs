@@ -126,6 +126,19 @@ impl<S: Settings> Program<S> {
         version: u32,
         factory: impl Fn(&GroupSpec, &Config<S>) -> M + Send + Sync + 'static,
     ) -> Self {
+        self.try_kind(kind, version, move |group, config| Ok(factory(group, config)))
+    }
+
+    /// As [`Self::kind`], with a factory that may refuse a group. Its replica here is then faulted, with the error as the reason.
+    ///
+    /// # Panics
+    /// As for [`Self::kind`].
+    pub fn try_kind<M: StateMachine>(
+        self,
+        kind: &'static str,
+        version: u32,
+        factory: impl Fn(&GroupSpec, &Config<S>) -> Result<M, BoxError> + Send + Sync + 'static,
+    ) -> Self {
         assert!(
             is_plain_name(kind, KIND_BYTES_MAX),
             "kind {kind:?}: use 1 to {KIND_BYTES_MAX} ASCII letters, digits, '.', '_' or '-'"
@@ -144,7 +157,7 @@ impl<S: Settings> Program<S> {
         version: u32,
         factory: impl Fn(&GroupSpec, &Config<S>) -> M + Send + Sync + 'static,
     ) -> Self {
-        self.with_machines("", version, factory)
+        self.with_machines("", version, move |group, config| Ok(factory(group, config)))
     }
 
     /// Adds routes to the admin interface, for callers with the role `needs`. The audit log covers them.
@@ -215,22 +228,16 @@ impl<S: Settings> Program<S> {
         mut self,
         kind: &'static str,
         version: u32,
-        factory: impl Fn(&GroupSpec, &Config<S>) -> M + Send + Sync + 'static,
+        factory: impl Fn(&GroupSpec, &Config<S>) -> Result<M, BoxError> + Send + Sync + 'static,
     ) -> Self {
         assert!(
             self.kinds.iter().all(|(known, ..)| *known != kind),
             "kind {kind:?} is given twice"
         );
-        let checked = move |group: &GroupSpec, config: &Config<S>| -> Box<dyn StateMachine> {
-            let machine = factory(group, config);
-            match machine.machine_version() {
-                own if own == version => Box::new(machine),
-                own => Box::new(NoMachine::new(format!(
-                    "the program announces version {version} for kind {kind:?}, but its machine_version is {own}"
-                ))),
-            }
+        let make = move |group: &GroupSpec, config: &Config<S>| {
+            checked(kind, version, factory(group, config))
         };
-        self.kinds.push((kind, version, Arc::new(checked)));
+        self.kinds.push((kind, version, Arc::new(make)));
         self
     }
 
@@ -373,4 +380,34 @@ async fn start<S: Settings>(
     let port = port.map(|(socket, _)| Port::new(socket, tls));
     let context = Context::new(&mut server, (config, refusals), port, failure);
     Ok((server, context))
+}
+
+/// What a factory has `made`, or a machine that says why its replica cannot run.
+fn checked(
+    kind: &str,
+    version: u32,
+    made: Result<impl StateMachine, BoxError>,
+) -> Box<dyn StateMachine> {
+    let machine = match made {
+        Ok(machine) => machine,
+        Err(error) => return Box::new(NoMachine::new(polyraft::with_causes(&*error))),
+    };
+    match machine.machine_version() {
+        own if own == version || machine.missing_machine_reason().is_some() => Box::new(machine),
+        own => Box::new(NoMachine::new(format!(
+            "the program announces version {version} for kind {kind:?}, but its machine_version is {own}"
+        ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_factory_that_refuses_keeps_its_reason() {
+        for made in [Ok(NoMachine::new("no licence")), Err("no licence".into())] {
+            assert_eq!(checked("jobs", 1, made).missing_machine_reason(), Some("no licence"));
+        }
+    }
 }

@@ -357,6 +357,36 @@ fn a_duty_that_keeps_failing_is_reported_and_moves() {
 }
 
 #[test]
+fn a_duty_that_keeps_timing_out_is_reported() {
+    simulate(async {
+        let (cluster, nodes) = start().await;
+        let topics = ensure_everywhere(&nodes, stock(1).pin(0, [1, 2, 3].map(NodeId::new))).await;
+        let duty = async |_, _| {
+            sleep(Duration::from_secs(60)).await;
+            Err("timed out".into())
+        };
+        tokio::time::timeout(5 * DEADLINE, topics[0].lead(duty)).await.unwrap_err();
+        assert_eq!(nodes[0].fitness().impairments(), [Impairment::FailingDuty]);
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_kind_without_machines_leaves_the_nodes_ready_for_another_kind() {
+    simulate(async {
+        let (cluster, nodes) = start().await;
+        let ready = || nodes.iter().filter(|node| node.unready().is_empty()).count();
+        nodes[0].create_topic(TopicSpec::new("mail", "refused")).await.unwrap();
+        sleep(DEADLINE).await;
+        assert_eq!(ready(), 0, "nothing serves");
+        nodes[0].create_topic(stock(1)).await.unwrap();
+        sleep(DEADLINE).await;
+        assert_eq!(ready(), 3);
+        cluster.stop().await;
+    });
+}
+
+#[test]
 fn a_node_whose_duties_have_panicked_refuses_clients_until_they_run_again() {
     simulate(async {
         let (cluster, nodes) = start().await;

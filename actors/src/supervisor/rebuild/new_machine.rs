@@ -2,8 +2,8 @@
 //!
 //! Promise: factories that block stop no running replica. The callers of a replica that waits go to other nodes.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use polyraft_core::cluster::registry::REGISTRY_GROUP;
@@ -20,7 +20,9 @@ use crate::node::node_parts::NodeParts;
 
 /// A factory that takes longer is slow.
 const QUICK_MAX: Duration = Duration::from_secs(1);
-/// Between two warnings about a slow one.
+/// One that takes this long is reported.
+const BLOCKED_AFTER: Duration = Duration::from_secs(10);
+/// Between two warnings about it.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A machine that no applier has yet. The fields are dropped in this order.
@@ -44,12 +46,12 @@ pub(super) async fn make(
     if group == REGISTRY_GROUP {
         return call_factory(parts, cell);
     }
-    let is_called = AtomicBool::new(false);
+    let called_at = OnceLock::new();
     let mut making = std::pin::pin!(async {
         let (name, threads) = (cell.status().name, parts.workers.threads_max());
         let permits =
             parts.slots.factory_permits.take(PartitionName::kind_of(&name), threads).await;
-        is_called.store(true, SeqCst);
+        called_at.get_or_init(Instant::now);
         let job = move |parts: &NodeParts, cell: &GroupCell| {
             let _permits = permits;
             call_factory(parts, cell)
@@ -61,15 +63,16 @@ pub(super) async fn make(
         match timeout(QUICK_MAX, &mut making).await {
             Ok(made) => break made,
             Err(_) if parts.is_stopping() || cell.is_out() => break Err(RebuildError::Interrupted),
-            Err(_) => cell.storage.awaits_factory.store(true, SeqCst),
+            // Again each time: a node that has just started may not know the routes yet.
+            Err(_) => parts.directory.divert_callers(cell),
         }
-        // Again each time: a node that has just started may not know the routes yet.
-        parts.directory.divert_callers(cell);
-        if is_called.load(SeqCst) && Instant::now() >= warn_at {
+        let is_blocked = called_at.get().is_some_and(|at| at.elapsed() >= BLOCKED_AFTER);
+        cell.storage.is_factory_blocked.store(is_blocked, SeqCst);
+        if is_blocked && Instant::now() >= warn_at {
             warn_at = Instant::now() + WARNING_INTERVAL;
             tracing::warn!(%group, "a replica waits for its factory, and others may wait behind it");
         }
     };
-    cell.storage.awaits_factory.store(false, SeqCst);
+    cell.storage.is_factory_blocked.store(false, SeqCst);
     made
 }

@@ -34,6 +34,8 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// A duty that has failed this many times in a row, and for this long, is passed to another voter.
 const FAILURES_MAX: u32 = 5;
 const FAILING_MAX: Duration = Duration::from_secs(30);
+/// A call that has run this long has worked, and its error begins a new row. A shorter one may have waited for a time-out.
+const SOUND_RUN: Duration = Duration::from_secs(300);
 /// If the leadership comes back within this time after that, the failures alone suffice. One that is back sooner has failed everywhere.
 const RETURN_AFTER: Range<Duration> = Duration::from_secs(20)..Duration::from_secs(600);
 
@@ -55,7 +57,7 @@ impl TopicHandle {
     /// are included. A topic of this name that does not fit the handle gets no duties.
     ///
     /// After five errors in a row and 30 s, the node reports [`Impairment::FailingDuty`](crate::Impairment::FailingDuty), and the
-    /// next voter in sync gets the leadership. If the balancer brings it back, five errors suffice. A call that has run for 30 s begins a new row.
+    /// next voter in sync gets the leadership. If the balancer brings it back, five errors suffice. A call that has run for 5 minutes begins a new row.
     ///
     /// All duties run within this future, so they may borrow, and must not block.
     ///
@@ -186,7 +188,7 @@ impl TopicHandle {
             }
             let error = with_causes(&*error);
             tracing::warn!(topic = %self.name, index, error, ?pause, "a leader's duty has failed, and is repeated");
-            if failures == 0 || began.elapsed() >= FAILING_MAX {
+            if failures == 0 || began.elapsed() >= SOUND_RUN {
                 (failures, failing_since) = (0, Instant::now());
             }
             failures += 1;
