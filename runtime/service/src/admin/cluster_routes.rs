@@ -120,7 +120,9 @@ async fn remove(
         ClusterRemoval::Node { node: id, is_dead } => {
             remove_node(&node, NodeId::new(id), is_dead, options).await
         }
-        ClusterRemoval::Keyspace { name } if !kinds.is_keyspace(&name) => {
+        ClusterRemoval::Keyspace { name }
+            if !kinds.is_keyspace(&name) && !lacks_topic(&node, &name) =>
+        {
             Err(conflict(format!("{name:?} is not a keyspace: its kind is {}", kinds.of(&name))))
         }
         ClusterRemoval::Keyspace { name } => remove_keyspace(&node, &name, options).await,
@@ -303,6 +305,12 @@ fn shrunk(before: &Registry, health: &ClusterHealth, removal: Change, is_forced:
 }
 
 /// A keyspace that is gone is no error: the request may be a repetition.
+/// Whether this is a partition that a recovery has left without its topic.
+fn lacks_topic(node: &Node, name: &str) -> bool {
+    let registry = node.metadata();
+    registry.group_named(name).is_some_and(|group| registry.partition_of(group).is_none())
+}
+
 async fn remove_keyspace(node: &Node, name: &str, options: ChangeOptions) -> Outcome {
     if !(ChangeOptions { dry_run: false, ..options }).is_plain() {
         return Err(bad_request("the removal of a keyspace takes no option but dry_run"));
@@ -311,7 +319,7 @@ async fn remove_keyspace(node: &Node, name: &str, options: ChangeOptions) -> Out
     let Some(group) = group_of(node, name).await? else {
         return Ok(format!("there is no keyspace {name:?}: nothing to delete\n"));
     };
-    if options.dry_run && PartitionName::parse(name).is_some() {
+    if options.dry_run && PartitionName::parse(name).is_some() && !lacks_topic(node, name) {
         return decided(node, &about(name), Err(RegistryRefusal::Partition(group).into())).await;
     }
     if options.dry_run {

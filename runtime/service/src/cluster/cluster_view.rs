@@ -7,18 +7,28 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use polyraft::{
     ClusterHealth, GroupHealth, GroupId, GroupRecord, Impairment, Node, NodeHealth, NodeId,
-    NodeState, Obstacle, Outage, Placement, REGISTRY_GROUP, Risk,
+    NodeState, Obstacle, Outage, Placement, REGISTRY_GROUP, Registry, Risk,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::cluster_report::{ClusterReport, MemberReport};
 use crate::cluster::wording;
-use crate::kinds::{KEYSPACE, Kinds, shown};
+use crate::kinds::{KEYSPACE, Kinds, of_topic, shown};
 
 /// The first cluster version whose nodes tell each other of their replicas.
 const VERSION_WITH_HEALTH: u32 = 2;
 /// The first one whose leaders report to all nodes.
 const VERSION_WITH_REPORTS: u32 = 6;
+
+/// See [`HealthView::without_topic`].
+fn without_topic(registry: &Registry) -> BTreeSet<u64> {
+    let is_left = |(group, record): &(&GroupId, &GroupRecord)| {
+        !record.is_removed
+            && of_topic(&record.name).is_some()
+            && registry.partition_of(**group).is_none()
+    };
+    registry.groups().iter().filter(is_left).map(|(group, _)| group.get()).collect()
+}
 
 /// The answer of `GET /cluster`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -76,6 +86,9 @@ pub struct HealthView {
     /// The partitions that their topics lack, each as `TOPIC/INDEX`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lost: Vec<String>,
+    /// The partitions of topics that a recovery has lost, by group. The commands for keyspaces list and remove them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub without_topic: BTreeSet<u64>,
     /// The groups whose replicas differ without a majority, by title.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disputed: Vec<String>,
@@ -358,6 +371,7 @@ impl HealthView {
             registry: keyspaces.remove(&REGISTRY_GROUP.get()),
             keyspaces,
             lost: health.lost_partitions(),
+            without_topic: health.registry.as_deref().map(without_topic).unwrap_or_default(),
             disputed: disputed(health),
             unserved: unserved(node),
             deleting: deleted.map(|(id, record)| (id.get(), holders(record))).collect(),

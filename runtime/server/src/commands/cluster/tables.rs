@@ -57,10 +57,14 @@ pub(crate) fn keyspaces(view: &ClusterView) -> String {
         return staleness.unwrap_or_else(|| configured.to_owned());
     }
     let mut table = Table::new(["keyspace", ">group", "nodes", "state", "live", ">leader"]);
-    for keyspace in view.report.keyspaces.iter().filter(|it| view.kinds.is_keyspace(&it.name)) {
+    let lacks_topic =
+        |it: &KeyspaceReport| health.is_some_and(|h| h.without_topic.contains(&it.group));
+    let is_listed = |it: &&KeyspaceReport| view.kinds.is_keyspace(&it.name) || lacks_topic(it);
+    for keyspace in view.report.keyspaces.iter().filter(is_listed) {
         let group = health.and_then(|health| health.keyspaces.get(&keyspace.group));
         let state = match health.is_some_and(|h| h.deleting.contains_key(&keyspace.group)) {
             true => "deleting",
+            false if lacks_topic(keyspace) => "no-topic",
             false => state_of(keyspace, group),
         };
         let list = |ids: String| or_unknown(Some(ids).filter(|ids| !ids.is_empty()));
@@ -199,6 +203,13 @@ cluster version 2
         assert!(listed.contains("degraded") && listed.contains("the registry lacks"), "{listed}");
         view.app().outage = Some("its disks are full".into());
         assert!(keyspaces(&view).contains("no-writes"));
+    }
+
+    #[test]
+    fn a_partition_without_a_topic_is_listed() {
+        let mut view = ClusterView::of_three();
+        view.health_mut().without_topic = [7].into();
+        assert!(keyspaces(&view).contains(" no-topic "));
     }
 
     #[test]
