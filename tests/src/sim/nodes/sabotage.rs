@@ -260,12 +260,15 @@ impl Sabotage {
         }
     }
 
-    /// The first seed that fails with this variant, and its failure.
+    /// A seed that fails with this variant, and its failure.
     ///
     /// # Errors
     /// No seed fails, or the first one fails for another reason or also without the variant.
     pub fn catch(self, workload: Workload) -> Result<(u64, String), String> {
-        for run in (1..=SEEDS_MAX).map(|seed| Run::new(workload, seed)) {
+        // The seeds before it take minutes, and do not show that variant.
+        let is_rare = self == Self::Service(ServiceMutation::RefusedBatchOvertaken);
+        let first = if is_rare { 113 } else { 1 };
+        for run in (first..=SEEDS_MAX).chain(1..first).map(|seed| Run::new(workload, seed)) {
             let symptom = match workload {
                 Workload::Topics => topics::symptom(self, run.seed),
                 Workload::Kafka | Workload::Etcd => {
