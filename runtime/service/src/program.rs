@@ -382,7 +382,7 @@ async fn start<S: Settings>(
     Ok((server, context))
 }
 
-/// What a factory has `made`, or a machine that says why its replica cannot run.
+/// Returns the factory's machine, or a `NoMachine` if the factory has failed or the version differs.
 fn checked(
     kind: &str,
     version: u32,

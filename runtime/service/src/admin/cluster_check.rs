@@ -21,7 +21,7 @@ use crate::cluster::change_refusal;
 use crate::cluster::cluster_view::{ClusterView, HealthView};
 use crate::cluster::wording;
 
-/// The time in which a node that starts hears of all running peers, and of their leaders. Before that, it would name false causes.
+/// A node needs this long after its start to hear of its peers and their leaders. An earlier check would name false causes.
 const STARTING_MAX: Duration = Duration::from_secs(2);
 
 pub(crate) async fn check(

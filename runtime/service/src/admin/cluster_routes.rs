@@ -304,13 +304,13 @@ fn shrunk(before: &Registry, health: &ClusterHealth, removal: Change, is_forced:
     }
 }
 
-/// A keyspace that is gone is no error: the request may be a repetition.
-/// Whether this is a partition that a recovery has left without its topic.
+/// Whether this group exists and has no topic. A recovery can leave a partition so.
 fn lacks_topic(node: &Node, name: &str) -> bool {
     let registry = node.metadata();
     registry.group_named(name).is_some_and(|group| registry.partition_of(group).is_none())
 }
 
+/// A keyspace that is gone is no error: the request may be a repetition.
 async fn remove_keyspace(node: &Node, name: &str, options: ChangeOptions) -> Outcome {
     if !(ChangeOptions { dry_run: false, ..options }).is_plain() {
         return Err(bad_request("the removal of a keyspace takes no option but dry_run"));
