@@ -1,7 +1,8 @@
 //! Peers' registries: while no quorum of the registry answers, this node reads the newest copy that it reaches.
 //!
 //! Its own replica gets no entries then. Proposals need their topics' latest minimums, and a recovery needs the latest topics. What any
-//! node has read is committed. Peers with a replica are asked again and again, and the others until they have answered once.
+//! node has read is committed. Peers with a replica are asked again and again, and so are all by a node that has
+//! heard no quorum since its start. The others are asked until they have answered once.
 //!
 //! Promise: a peer has one open question at most, and a slow one delays no other.
 
@@ -23,6 +24,8 @@ use crate::control::registry_client::{ANSWER_MAX, await_own, call, follow_own, r
 use crate::node::node_parts::NodeParts;
 
 const ROUND_INTERVAL: Duration = Duration::from_millis(250);
+/// A peer that has run this long has read the copies that it reaches.
+const INFORMED_AFTER: Duration = Duration::from_secs(15);
 
 /// Never ends.
 pub(crate) async fn run(parts: Arc<NodeParts>) {
@@ -49,8 +52,10 @@ pub(crate) async fn run(parts: Arc<NodeParts>) {
             continue;
         }
         let map = parts.cluster.map();
-        let is_due =
-            |peer: &NodeId| !answered.contains(peer) || map.holders().any(|it| it == *peer);
+        let is_unconfirmed = parts.registry_view().age().is_none();
+        let is_due = |peer: &NodeId| {
+            is_unconfirmed || !answered.contains(peer) || map.holders().any(|it| it == *peer)
+        };
         for peer in connected.filter(is_due).filter(|peer| asked.insert(*peer)) {
             let parts = parts.clone();
             questions.spawn(async move { (peer, follow(&parts, peer).await) });
@@ -71,6 +76,7 @@ pub(crate) async fn answer(parts: &NodeParts, at: &Position) -> Option<Bytes> {
 /// Brings this node's view as far as a peer's. Returns whether the peer has answered.
 async fn follow(parts: &NodeParts, peer: NodeId) -> bool {
     let view = parts.registry_view();
+    let is_informed = parts.directory.beats.uptime(peer) >= INFORMED_AFTER;
     let mut reader = Reader::new(view.newest().map_or(0, |known| known.revision()));
     while let Some(position) = reader.position() {
         let question = RegistryBody::FollowUnconfirmed(position);
@@ -81,5 +87,8 @@ async fn follow(parts: &NodeParts, peer: NodeId) -> bool {
         view.learn(update, &parts.directory);
     }
     parts.directory.policies.note_heard([peer]);
+    if is_informed {
+        parts.directory.policies.note_informed(peer);
+    }
     true
 }

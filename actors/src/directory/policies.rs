@@ -27,6 +27,8 @@ struct Known {
     is_confirmed: bool,
     /// This node, and the peers whose copies of the registry it has read since its start.
     heard: BTreeSet<NodeId>,
+    /// Those of them that had run long enough to read their own peers' copies.
+    informed: BTreeSet<NodeId>,
     /// Of connected peers: the failure domains not shared with this node, then the round trip.
     distances: BTreeMap<NodeId, (usize, u64)>,
 }
@@ -76,6 +78,10 @@ impl Policies {
         self.write().heard.extend(peers);
     }
 
+    pub(crate) fn note_informed(&self, peer: NodeId) {
+        self.write().informed.insert(peer);
+    }
+
     /// Measures the distances from a node with the labels `own`.
     pub(crate) fn measure(&self, own: &NodeLabels, links: &[LinkStatus]) {
         let topology = self.topology();
@@ -96,12 +102,12 @@ impl Policies {
         self.read().minimum(topic)
     }
 
-    /// The same for a proposal to a group with these `voters`. Without the registry's quorum, another voter's node may know a higher
-    /// minimum. So there is none until a majority of them was heard. The leader's node reaches that many.
+    /// The same for a proposal to a group with these `members`: its leader and its voters. Without the registry's quorum, another
+    /// voter's node may know a higher minimum. So there is none until this node has heard a majority of them, or the leader's has.
     pub(crate) fn min_for_write(
         &self,
         topic: TopicId,
-        voters: impl FnOnce() -> BTreeSet<NodeId>,
+        members: impl FnOnce() -> (Option<NodeId>, BTreeSet<NodeId>),
     ) -> Option<u8> {
         let known = self.read();
         if known.is_confirmed {
@@ -109,10 +115,10 @@ impl Policies {
         }
         // Finding the voters takes other locks.
         drop(known);
-        let (voters, known) = (voters(), self.read());
-        known
-            .minimum(topic)
-            .filter(|_| 2 * voters.intersection(&known.heard).count() > voters.len())
+        let ((leader, voters), known) = (members(), self.read());
+        let has_heard_most = 2 * voters.intersection(&known.heard).count() > voters.len()
+            || leader.is_some_and(|leader| known.informed.contains(&leader));
+        known.minimum(topic).filter(|_| has_heard_most)
     }
 
     /// The nearest other node whose replica is in sync; of equally near ones, the leader.

@@ -14,6 +14,7 @@
 mod applying;
 mod facts;
 mod replacing;
+mod topics;
 mod verdicts;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,6 +47,9 @@ pub struct RecoveryPlan {
     /// records it again.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub required_versions: BTreeMap<u64, u32>,
+    /// By topic id, the settings that a recovered registry gets back by changes of their own.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    topic_settings: BTreeMap<String, topics::KnownSettings>,
 }
 
 /// What a recovery does with one group.

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use polyraft::recovery::RecoveryPlan;
 use polyraft::{Change, MetadataError, NodeId, Placement, ProposeError, REGISTRY_GROUP, TopicSpec};
+use polyraft_core::cluster::cluster_version::WITH_MOMENTS;
 use polyraft_tests::harness::ledger::command;
 use polyraft_tests::harness::memory_node::{
     MemoryCluster, MemoryOptions, NodeRemains, Threads, settings, simulate, wait_until,
@@ -13,8 +15,14 @@ const DEADLINE: Duration = Duration::from_secs(90);
 
 /// A node in each of these zones, one letter each, and a settled registry.
 async fn start(zones: &str) -> MemoryCluster {
+    start_held(zones, None).await
+}
+
+/// The same, with the cluster version held at `version`.
+async fn start_held(zones: &str, version: Option<u32>) -> MemoryCluster {
     let mut options = MemoryOptions::new(Threads::One, 1);
     options.settings = settings(Duration::from_millis(100), 2, 10);
+    options.settings.hold_version = version;
     options.settings.balance.interval = Duration::from_secs(1);
     let mut cluster = MemoryCluster::start(0, options);
     cluster.list(zones.len() as u64);
@@ -112,6 +120,31 @@ fn replicas_that_do_not_vote_hold_no_write_without_the_registrys_quorum() {
         cluster.restart(8, remains);
         tokio::time::sleep(DEADLINE).await;
         cluster.node(8).api.partition(&topic, 0).unwrap().propose(command(1)).await.unwrap();
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_restarted_node_that_reaches_only_the_leader_writes_without_the_registrys_quorum() {
+    simulate(async {
+        let mut cluster = start("aaaaaaaa").await;
+        let spec = spec("t").pin(0, [5, 6, 7].map(NodeId::new));
+        let topic = cluster.node(8).api.create_topic(spec).await.unwrap();
+        tokio::time::sleep(DEADLINE).await;
+        for id in 1..=4 {
+            cluster.crash_node(id).await;
+        }
+        let remains = cluster.crash_node(8).await;
+        tokio::time::sleep(DEADLINE).await;
+        cluster.restart(8, remains);
+        for follower in [6, 7].map(NodeId::new) {
+            cluster.network.cut(NodeId::new(8), follower);
+            cluster.network.cut(follower, NodeId::new(8));
+        }
+        tokio::time::sleep(DEADLINE).await;
+        let partition = cluster.node(8).api.partition(&topic, 0).unwrap();
+        assert_eq!(partition.leadership().unwrap().leader, NodeId::new(5));
+        partition.propose(command(1)).await.unwrap();
         cluster.stop().await;
     });
 }
@@ -216,6 +249,50 @@ fn a_recovery_keeps_the_changes_of_topics_that_any_survivor_has_read() {
         );
         let lost = registry.lost_partitions().map(|(topic, index)| (topic.name(), index));
         assert_eq!(Vec::from_iter(lost), [("g", 1), ("n", 0)]);
+        cluster.stop().await;
+    });
+}
+
+/// Node 5 has read the changes. The recovery is interrupted once its copy is replaced.
+#[test]
+fn a_recovery_at_an_earlier_cluster_version_keeps_the_settings_that_a_survivor_has_read() {
+    simulate(async {
+        let mut cluster = start_held("aaaaa", Some(WITH_MOMENTS)).await;
+        let (node, pins) = (cluster.node(3).api.clone(), [3, 4, 5].map(NodeId::new));
+        let create = |name| node.create_topic(spec(name).pin(0, pins));
+        let topics = [create("a").await.unwrap(), create("b").await.unwrap()];
+        tokio::time::sleep(DEADLINE).await;
+        let [fourth, fifth] = [cluster.crash_node(4).await, cluster.crash_node(5).await];
+        for (topic, minimum) in topics.iter().zip([2, 3]) {
+            let mut config = topic.config().clone();
+            config.settings.insert("retention".into(), "for ever".into());
+            config.min_in_sync = Some(minimum);
+            node.alter_topic(topic.id(), topic.epoch(), config).await.unwrap();
+        }
+        drop(node);
+        for id in 1..=2 {
+            cluster.crash_node(id).await;
+        }
+        tokio::time::sleep(DEADLINE).await;
+        cluster.restart(5, fifth);
+        tokio::time::sleep(DEADLINE).await;
+        cluster.crash_node(3).await;
+        cluster.restart(4, fourth);
+        tokio::time::sleep(DEADLINE).await;
+        let survivor = &cluster.node(4).api;
+        let plan = survivor.plan_recovery((1..=3).map(NodeId::new), []).await.unwrap();
+        let plan: RecoveryPlan = serde_json::from_value(serde_json::json!(plan)).unwrap();
+        let is_recovered = || survivor.metadata().revision() > u64::from(u32::MAX);
+        tokio::select! {
+            biased;
+            () = wait_until("the registry", DEADLINE, is_recovered) => {}
+            outcome = survivor.recover(&plan) => panic!("it must be interrupted: {outcome:?}"),
+        }
+        survivor.recover(&plan).await.unwrap();
+        let registry = survivor.read_metadata().await.unwrap();
+        assert_eq!(registry.version(), WITH_MOMENTS);
+        let kept = registry.topics().filter(|it| it.config().settings.contains_key("retention"));
+        assert_eq!(kept.count(), 2);
         cluster.stop().await;
     });
 }

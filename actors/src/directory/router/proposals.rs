@@ -109,7 +109,7 @@ impl GroupRouter {
             Found::Remote(remote) => remote.topic,
         };
         if let Some(topic) = topic.filter(|_| !self.ignores_topic_minimum) {
-            let minimum = self.directory.policies.min_for_write(topic, || self.voters());
+            let minimum = self.directory.policies.min_for_write(topic, || self.leader_and_voters());
             let minimum = minimum.ok_or(ProposeError::Expired { group, deadline })?;
             return Ok(Condition { min_in_sync: condition.min_in_sync.max(minimum), ..condition });
         }
@@ -120,10 +120,10 @@ impl GroupRouter {
     }
 
     /// The leader's report comes first: a route counts learners too, and a replica that has not started knows no members.
-    fn voters(&self) -> BTreeSet<NodeId> {
+    fn leader_and_voters(&self) -> (Option<NodeId>, BTreeSet<NodeId>) {
         match self.leaders().of(self.id) {
-            Some(led) => led.voters().collect(),
-            None => voter_nodes(&self.status().configuration).into_iter().collect(),
+            Some(led) => (Some(led.leader), led.voters().collect()),
+            None => (None, voter_nodes(&self.status().configuration).into_iter().collect()),
         }
     }
 

@@ -25,7 +25,7 @@ use polyraft_core::maintenance::proto::{Directory, GiveUp, Recover};
 
 use super::facts::{Facts, highest, nothing_to_recover};
 use super::verdicts::Verdicts;
-use super::{Fate, GroupRecovery, RecoveryPlan, Survivor};
+use super::{Fate, GroupRecovery, RecoveryPlan, Survivor, topics};
 use crate::backup::transfer::each;
 use crate::node::Node;
 
@@ -62,6 +62,7 @@ pub(super) async fn apply(node: &Node, plan: &RecoveryPlan) -> Outcome<RecoveryP
     let (facts, left) = left_of(node, plan, &mut verdicts).await?;
     recover_registry(node, &facts, &left).await?;
     let registry = record_versions(node, &left).await?;
+    repeat_settings(node, &registry, &left).await?;
     let groups = left.groups.iter().filter(|it| it.group != REGISTRY_GROUP.get());
     let steps = groups.filter_map(|GroupRecovery { group, title, fate }| {
         let Fate::Recovered(survivor) = fate else { return None };
@@ -105,6 +106,8 @@ async fn left_of(
     // Once the registry is recovered, the nodes' copies of it may have less than they had for the plan.
     left.required_versions =
         highest(left.required_versions.into_iter().chain(plan.required_versions.clone()));
+    left.topic_settings =
+        highest(left.topic_settings.into_iter().chain(plan.topic_settings.clone()));
     let planned: BTreeMap<_, _> = plan.groups.iter().map(|it| (it.group, &it.fate)).collect();
     let has_changed = |now: &&GroupRecovery| match (planned.get(&now.group), &now.fate) {
         (Some(Fate::Recovered(then)), Fate::Recovered(now)) => {
@@ -190,6 +193,24 @@ async fn record_versions(node: &Node, plan: &RecoveryPlan) -> Outcome<Arc<Regist
         }
     }
     Ok(registry)
+}
+
+/// A refusal is only logged: the groups must serve again.
+async fn repeat_settings(node: &Node, recovered: &Registry, plan: &RecoveryPlan) -> Outcome<()> {
+    for topic in recovered.topics() {
+        let Some(known) = plan.topic_settings.get(&topic.id().to_string()) else { continue };
+        match retried(RETRY_MAX, || topics::repeat(node, topic, known)).await {
+            Err(Refused(why)) => {
+                tracing::error!(
+                    topic = topic.name(),
+                    why,
+                    "a topic keeps earlier settings: set them again"
+                );
+            }
+            outcome => outcome.map_err(|it| it.about(format_args!("topic {:?}", topic.name())))?,
+        }
+    }
+    Ok(())
 }
 
 fn held(facts: &Facts, group: GroupId) -> Option<StoredGroup> {

@@ -15,7 +15,7 @@ use polyraft_core::maintenance::proto::call::Kind;
 use polyraft_core::maintenance::proto::{Position, Survey, Surveyed};
 use polyraft_core::maintenance::survivors::Survivors;
 
-use super::{Fate, GroupRecovery, RecoveryPlan, Survivor};
+use super::{Fate, GroupRecovery, RecoveryPlan, Survivor, topics};
 use crate::backup::{REGISTRY_TITLE, check_unambiguous, is_named};
 use crate::node::Node;
 
@@ -218,6 +218,10 @@ impl Facts {
         };
         let left_out =
             self.groups.iter().filter(is_left_out).map(|(it, _)| self.title(*it)).collect();
+        let topic_settings = match affected.contains(&REGISTRY_GROUP) {
+            true => topics::not_carried(&self.registry),
+            false => BTreeMap::new(),
+        };
         let mut groups = Vec::new();
         for group in affected {
             let fate = fate(group, &self.groups[&group], &details)?;
@@ -230,14 +234,15 @@ impl Facts {
             groups,
             left_out,
             required_versions: self.required_versions.clone(),
+            topic_settings,
         })
     }
 }
 
-/// The highest version of each group.
-pub(super) fn highest(versions: impl Iterator<Item = (u64, u32)>) -> BTreeMap<u64, u32> {
+/// The highest value of each id.
+pub(super) fn highest<K: Ord, V: Ord>(values: impl Iterator<Item = (K, V)>) -> BTreeMap<K, V> {
     // Of equal keys the last one stays.
-    BTreeSet::from_iter(versions).into_iter().collect()
+    BTreeSet::from_iter(values).into_iter().collect()
 }
 
 /// `details` has the positions, by group and node, for which machines and the logs of faulted replicas were asked too.

@@ -304,10 +304,9 @@ fn shrunk(before: &Registry, health: &ClusterHealth, removal: Change, is_forced:
     }
 }
 
-/// Whether this group exists and has no topic. A recovery can leave a partition so.
 fn lacks_topic(node: &Node, name: &str) -> bool {
     let registry = node.metadata();
-    registry.group_named(name).is_some_and(|group| registry.partition_of(group).is_none())
+    registry.partitions_without_topic().any(|group| registry.groups()[&group].name == name)
 }
 
 /// A keyspace that is gone is no error: the request may be a repetition.

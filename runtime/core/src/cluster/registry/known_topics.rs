@@ -27,6 +27,9 @@ pub struct KnownTopics {
 impl KnownTopics {
     /// Those of `registry`; `None` if its cluster version cannot carry them.
     pub fn of(registry: &Registry) -> Option<Self> {
+        if registry.version() < WITH_MACHINES {
+            return None;
+        }
         let mut topics = Vec::from_iter(registry.topics());
         topics.sort_by_key(|topic| Reverse(topic.epoch));
         let mut bytes = 0;
@@ -34,11 +37,16 @@ impl KnownTopics {
             bytes += codec::layouts::encode_topic(topic).len();
             bytes <= LATEST_BYTES_MAX
         };
-        (registry.version() >= WITH_MACHINES).then(|| Self {
+        Some(Self {
             revision: registry.revision,
             ids: registry.topics.keys().copied().collect(),
             latest: topics.into_iter().take_while(fits).cloned().collect(),
         })
+    }
+
+    /// The topics that it has whole.
+    pub fn carried(&self) -> BTreeSet<TopicId> {
+        self.latest.iter().map(Topic::id).collect()
     }
 }
 

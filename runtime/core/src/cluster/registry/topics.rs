@@ -204,6 +204,15 @@ impl Registry {
         Some((self.topics.get(&name.topic)?, name.index))
     }
 
+    /// The partitions that are left of topics which a recovery has lost.
+    #[doc(hidden)]
+    pub fn partitions_without_topic(&self) -> impl Iterator<Item = GroupId> {
+        let is_left = |name: PartitionName| !self.topics.contains_key(&name.topic);
+        let kept = self.groups.iter().filter(|(_, record)| !record.is_removed);
+        kept.filter(move |(_, it)| PartitionName::parse(&it.name).is_some_and(is_left))
+            .map(|(id, _)| *id)
+    }
+
     /// `TOPIC/INDEX` for a partition, else the group's name, or its id if it is unknown.
     #[doc(hidden)]
     pub fn title(&self, group: GroupId) -> String {
