@@ -4,6 +4,7 @@
 //! Program::new → kind, kind, … → main(service) ─node --config FILE→ node_command → Server → service(Context)
 //! ```
 
+mod admin_threads;
 mod context;
 mod refusals;
 mod settings;
@@ -21,7 +22,9 @@ use polyraft::{
     GroupSpec, KIND_BYTES_MAX, NoMachine, Node, NodeConfig, StateMachine, is_plain_name,
     with_causes,
 };
+use tokio::runtime::Handle;
 
+use self::admin_threads::AdminThreads;
 pub use self::context::Context;
 use self::context::Port;
 use self::refusals::{Need, Refusals};
@@ -215,7 +218,15 @@ impl<S: Settings> Program<S> {
     ) -> Result<(), ProgramError> {
         let _running = force_if_blocked().map_err(|error| ProgramError(error.into()))?;
         let failure = Failure::default();
-        let application = WithService { program: self, service, failure: failure.clone() };
+        let admin_threads = AdminThreads::start().map_err(|error| {
+            ProgramError(format!("no threads for the admin interface: {error}").into())
+        })?;
+        let application = WithService {
+            program: self,
+            service,
+            failure: failure.clone(),
+            admin_threads: admin_threads.handle(),
+        };
         match node_command::run(application, args).await {
             // A task may have failed during the stop.
             Ok(()) => failure.first().map_or(Ok(()), |error| Err(ProgramError(error))),
@@ -300,6 +311,7 @@ struct WithService<S, F> {
     program: Program<S>,
     service: F,
     failure: Failure,
+    admin_threads: Handle,
 }
 
 impl<S: Settings, F: AsyncFnOnce(Context<S>) -> Result<(), BoxError>> Application
@@ -344,9 +356,10 @@ impl<S: Settings, F: AsyncFnOnce(Context<S>) -> Result<(), BoxError>> Applicatio
         self,
         node: NodeConfig,
         table: ServerTable<S>,
-        process: Process<'_>,
+        mut process: Process<'_>,
     ) -> Result<(Server, impl Future<Output = ProgramError>), ProgramError> {
-        let Self { program, service, failure } = self;
+        let Self { program, service, failure, admin_threads } = self;
+        process.admin_threads = Some(admin_threads);
         let (server, (context, supervision)) =
             start(program, (node, table), process, failure).await.map_err(ProgramError)?;
         let failed = async { ProgramError(supervision.run(service(context)).await) };

@@ -13,14 +13,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
+use axum::{Extension, Router};
 use metrics_exporter_prometheus::PrometheusHandle;
 use polyraft::{GroupSpec, Node, NodeConfig, StartError};
 use polyraft_api::access_token::AccessToken;
 use tokio::net::TcpListener;
+use tokio::runtime::Handle;
 
 use crate::access::{Access, AccessError, AdminAccessConfig};
 use crate::admin::event_log::EventLog;
+use crate::admin::probes::ServiceBlocked;
 use crate::admin::summary::SummarySource;
 use crate::admin::{Admin, event_watch, starting};
 use crate::host::{Host, Service};
@@ -45,6 +47,8 @@ pub struct Process<'a> {
     pub chaos_token: Option<AccessToken>,
     /// With an exporter, requests and their proposals are traced.
     pub otlp: Option<&'a Otlp>,
+    /// Where the admin interface and the server's own tasks run. Default: beside the services.
+    pub(crate) admin_threads: Option<Handle>,
 }
 
 impl<'a> Process<'a> {
@@ -54,7 +58,7 @@ impl<'a> Process<'a> {
         chaos_token: Option<AccessToken>,
         otlp: Option<&'a Otlp>,
     ) -> Self {
-        Self { metrics, chaos_token, otlp }
+        Self { metrics, chaos_token, otlp, admin_threads: None }
     }
 }
 
@@ -108,6 +112,7 @@ pub struct Server {
     admin_routes: Router,
     groups_expected: usize,
     client_tls: Vec<Arc<ClientTls>>,
+    pub(crate) service_blocked: ServiceBlocked,
 }
 
 impl Server {
@@ -127,23 +132,30 @@ impl Server {
         (admin_listen, access): (SocketAddr, &AdminAccessConfig),
         services: Vec<Box<dyn Service>>,
         client_tls: Vec<Arc<ClientTls>>,
-        Process { metrics, chaos_token, otlp }: Process<'_>,
+        Process { metrics, chaos_token, otlp, admin_threads }: Process<'_>,
     ) -> Result<Self, ServerError> {
         let config = if chaos_token.is_some() { config.with_chaos() } else { config };
         let config = otlp.iter().fold(config, |config, otlp| config.with_trace_sink(otlp.sink()));
         let access = Access::load(access, admin_listen, chaos_token)?;
-        let (admin, admin_address) = listen("admin interface", admin_listen)?;
+        let admin_threads = admin_threads.unwrap_or_else(Handle::current);
+        let (admin, admin_address) = {
+            let _entered = admin_threads.enter();
+            listen("admin interface", admin_listen)?
+        };
         let groups_expected = groups_here(&config);
         let start = Host::start(config, services, access, metrics, otlp);
         let mut host = starting::refuse_during(&admin, start).await?;
+        let _entered = admin_threads.enter();
         bootstrap_registry(&mut host);
         for tls in client_tls.iter().cloned() {
             host.until_stopped(tls.watch(host.node.config().tls_reload_interval()));
         }
-        let admin_routes = admin_routes(&mut host, groups_expected);
+        let service_blocked = ServiceBlocked::default();
+        let admin_routes =
+            admin_routes(&mut host, groups_expected).layer(Extension(service_blocked.clone()));
         let admin = Listener::new(admin, "admin", descriptors::for_admin());
         host.spawn(admin.serve(admin_routes.clone(), host.stopped()));
-        Ok(Self { host, admin_address, admin_routes, groups_expected, client_tls })
+        Ok(Self { host, admin_address, admin_routes, groups_expected, client_tls, service_blocked })
     }
 
     /// The runtime.

@@ -2,8 +2,9 @@
 //!
 //! Method: programs in this process, one after the other, since they share its signals.
 
-use std::net::SocketAddr;
-use std::time::Duration;
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::time::{Duration, Instant};
 
 use polyraft::certificates::{CertificateAuthority, Validity};
 use polyraft::{ApplyContext, ApplyError, Bytes, NodeId, Response, State, StateMachine};
@@ -106,9 +107,35 @@ async fn the_parts_serve_and_a_panic_in_the_stop_fails_the_program() {
     assert_eq!(failure.to_string(), "a task of the service has panicked: out of paper");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[expect(clippy::disallowed_methods, reason = "no timer of the runtime fires while it blocks")]
+async fn the_probe_says_that_the_service_blocks_its_threads() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (program, args, Addresses { admin, .. }) = prepare(&dir);
+    let probe = move || {
+        let (mut stream, mut answer) = (TcpStream::connect(admin)?, String::new());
+        stream.set_read_timeout(Some(DEADLINE / 4))?;
+        stream.write_all(b"GET /livez HTTP/1.0\r\n\r\n")?;
+        stream.read_to_string(&mut answer).map(|_| answer)
+    };
+    let service = async |_: Context| {
+        let blocking = tokio::spawn(async move {
+            let began = Instant::now();
+            while probe()?.contains(" 200 OK") && began.elapsed() < DEADLINE / 2 {
+                std::thread::sleep(Duration::from_millis(200));
+            }
+            probe()
+        });
+        Err(blocking.await??.into())
+    };
+    let ended = timeout(DEADLINE, program.run(args, service)).await.expect("it ends");
+    let answer = ended.expect_err("its error is the answer").to_string();
+    assert!(answer.ends_with("the service blocks its threads\n"), "{answer}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_service_takes_the_parts() {
     // After any stop, a signal ends the process.
     the_parts_serve_and_a_panic_in_the_stop_fails_the_program().await;
     a_server_that_ends_fails_the_program().await;
+    the_probe_says_that_the_service_blocks_its_threads().await;
 }

@@ -8,6 +8,8 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use axum::extract::{Path, State};
@@ -27,6 +29,10 @@ pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// Groups whose outages an answer names.
 const OUTAGES_SHOWN: usize = 10;
 
+/// Whether a program's service has blocked its threads for [`SILENCE_MAX`]. Clones share it.
+#[derive(Clone, Default)]
+pub(crate) struct ServiceBlocked(pub Arc<AtomicBool>);
+
 pub(super) fn routes(kinds: Kinds) -> Router<Admin> {
     Router::new()
         .route("/livez", get(livez))
@@ -35,7 +41,10 @@ pub(super) fn routes(kinds: Kinds) -> Router<Admin> {
         .route("/readyz/{kind}/writes", get(readyz_for_writes).layer(Extension(kinds)))
 }
 
-async fn livez(State(admin): State<Admin>) -> Answer {
+async fn livez(State(admin): State<Admin>, blocked: Option<Extension<ServiceBlocked>>) -> Answer {
+    if blocked.is_some_and(|Extension(ServiceBlocked(is_so))| is_so.load(Relaxed)) {
+        return (StatusCode::SERVICE_UNAVAILABLE, "the service blocks its threads\n".to_owned());
+    }
     // Not every failure asks for a restart: the process may hold the only copy of a deleted file.
     if admin.node.storage_failure().is_some()
         && let Ok(reason) = tokio::time::timeout(Duration::ZERO, admin.node.needs_restart()).await

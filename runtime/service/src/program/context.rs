@@ -2,6 +2,7 @@
 //!
 //! Promise: while the service lacks one of its topics, or has not taken its port, the node says that it refuses clients, and why.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use polyraft::{
     MetadataError, Node, PlacementError, TopicError, TopicHandle, TopicSpec, with_causes,
 };
 use tokio::net::TcpListener;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -80,9 +82,15 @@ impl<S: 'static> Context<S> {
         let (beats, heard) = mpsc::sync_channel(1);
         let refuse = {
             let (node, refusals) = (node.clone(), refusals.clone());
-            move |why| refusals.set_all(&node, &Need::Thread, why)
+            let blocked = server.service_blocked.clone();
+            move |why: Option<String>| {
+                blocked.0.store(why.is_some(), Relaxed);
+                refusals.set_all(&node, &Need::Thread, why);
+            }
         };
-        tokio::task::spawn_blocking(move || watch_threads(&heard, SILENCE_MAX, refuse));
+        tokio::task::spawn_blocking(move || {
+            watch_threads(&heard, (&Handle::current(), SILENCE_MAX), refuse)
+        });
         (
             Self { node, config, admin_routes, refusals, port, tasks, stopping },
             Supervision { failure, beats },

@@ -10,6 +10,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::task::Poll;
 use std::time::Duration;
 
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -83,7 +84,7 @@ impl Supervision {
 /// Tells `refuse` whether the service has been silent for `silence_max`, until it is dropped. Blocks: a task could not run then.
 pub(super) fn watch_threads(
     beats: &mpsc::Receiver<()>,
-    silence_max: Duration,
+    (runtime, silence_max): (&Handle, Duration),
     refuse: impl Fn(Option<String>),
 ) {
     // Counted in intervals, so that a pause of the whole process is not the service's.
@@ -94,6 +95,8 @@ pub(super) fn watch_threads(
             Err(RecvTimeoutError::Timeout) => silence + BEAT_INTERVAL,
             Err(RecvTimeoutError::Disconnected) => return,
         };
+        // The thread that last read the sockets and timers may be blocked. The others sleep until a task wakes one to take that over.
+        runtime.spawn(async {});
         let why = "its service blocks the main thread, or all threads for tasks";
         refuse((silence >= silence_max).then(|| why.to_owned()));
     }
@@ -130,8 +133,10 @@ mod tests {
             let (supervision, heard) = supervision();
             let (verdict, verdicts) = mpsc::channel();
             let refuse = move |why: Option<String>| verdict.send(why.is_some()).unwrap_or(());
-            let watcher =
-                std::thread::spawn(move || watch_threads(&heard, 2 * BEAT_INTERVAL, refuse));
+            let runtime = Handle::current();
+            let watcher = std::thread::spawn(move || {
+                watch_threads(&heard, (&runtime, 2 * BEAT_INTERVAL), refuse)
+            });
             let block_until = |is_refusing: bool, verdicts: mpsc::Receiver<bool>| {
                 assert!(verdicts.iter().take(120).any(|it| it == is_refusing));
                 verdicts
@@ -147,5 +152,22 @@ mod tests {
             assert_eq!(supervision.run(service).await.to_string(), "both are seen");
             watcher.join().unwrap();
         }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn one_blocked_thread_of_two_stops_no_timer() {
+        let ((_beats, heard), runtime) = (mpsc::sync_channel(1), Handle::current());
+        std::thread::spawn(move || watch_threads(&heard, (&runtime, Duration::MAX), drop));
+        let ((fire, fired), (block, blocks)) = (mpsc::channel(), tokio::sync::oneshot::channel());
+        let blocked = tokio::spawn(async move {
+            // A timer wakes it on the thread that reads the timers.
+            sleep(BEAT_INTERVAL / 4).await;
+            block.send(()).unwrap();
+            fired.recv_timeout(60 * BEAT_INTERVAL)
+        });
+        blocks.await.unwrap();
+        sleep(BEAT_INTERVAL / 4).await;
+        let _ = fire.send(());
+        assert_eq!(blocked.await.unwrap(), Ok(()));
     }
 }
