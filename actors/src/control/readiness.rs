@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use polyraft_core::apply::required_version::MachineTooOld;
 use polyraft_core::cluster::registry::{
     GroupRecord, Placement, REGISTRY_GROUP, Registry, ReplicaState,
 };
@@ -42,14 +43,15 @@ pub fn unready(parts: &NodeParts) -> Vec<String> {
     reasons
 }
 
-/// The leaderless groups of the kinds whose factories fail here, if another kind serves. No node does better for them, and a load
-/// balancer must keep this one for the other kind.
+/// The leaderless groups of the kinds whose factories fail here, or whose machines are too old, if another kind serves. No node does
+/// better for them, and a load balancer must keep this one for the other kind.
 fn without_machines(parts: &NodeParts) -> BTreeSet<GroupId> {
     let kind_of =
         |cell: &GroupCell| cell.with_status(|it| PartitionName::kind_of(&it.name).to_owned());
     let mut groups = parts.directory.groups();
     groups.retain(|(id, _)| *id != REGISTRY_GROUP);
-    let lacking = groups.iter().filter(|(_, cell)| cell.storage.lacks_machine());
+    let lacking =
+        groups.iter().filter(|(_, cell)| cell.storage.lacks_machine() || is_too_old(cell));
     let failing = BTreeSet::from_iter(lacking.map(|(_, cell)| kind_of(cell)));
     // At first it may not have heard of the leaders.
     if failing.is_empty() || parts.clock.now().since_start() < SERVICES_REPORT_WITHIN {
@@ -60,6 +62,12 @@ fn without_machines(parts: &NodeParts) -> BTreeSet<GroupId> {
     let is_another_serving = others.iter().any(|(id, _)| parts.commits(*id));
     let stopped = stopped.into_iter().map(|(id, _)| *id);
     stopped.filter(|id| is_another_serving && parts.directory.leaders.of(*id).is_none()).collect()
+}
+
+fn is_too_old(cell: &GroupCell) -> bool {
+    cell.with_status(
+        |it| matches!(&it.health, Health::Faulted(why) if MachineTooOld::has_caused(why)),
+    )
 }
 
 fn is_served_elsewhere(parts: &NodeParts, kind: &str) -> bool {

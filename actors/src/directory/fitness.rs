@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use polyraft_core::cluster::clocks::{self, Clocks};
 use polyraft_core::cluster::fitness::{Conditions, Impairment, NodeCondition, Obstacle};
@@ -21,8 +20,6 @@ use super::GroupCell;
 
 /// The trusted offset before the clocks were first compared.
 const UNKNOWN: i64 = i64::MIN;
-/// Long enough for the leadership to pass all other voters and return, and shorter than the alert waits.
-const FAILING_DUTY_SHOWN: Duration = Duration::from_secs(270);
 
 /// The leader and its term that the last read by a detour has named; `None` if that read has failed.
 type DetourReads = BTreeMap<GroupId, Option<(NodeId, Term)>>;
@@ -42,8 +39,6 @@ pub struct FitnessTable {
     detour_reads: Mutex<DetourReads>,
     /// By kind, and by who has given the reason.
     refusals: Mutex<BTreeMap<(String, String), String>>,
-    /// When a duty was last found to fail for long.
-    duty_failed_at: Mutex<Option<Moment>>,
     /// The node has just started on a nearly full disk. Its partitions take no entries until it knows which ones may.
     pub holds_entries_back: AtomicBool,
     /// From the last review of the conditions, for each call.
@@ -109,10 +104,6 @@ impl FitnessTable {
         impairments.extend(self.clocks().error_ms().map(Impairment::wrong_clock));
         let stuck = self.stuck_replicas.load(Relaxed);
         impairments.extend((stuck > 0).then(|| Impairment::stuck_replicas(stuck)));
-        let now = self.conditions().reviewed_at();
-        let failed_at = *self.duty_failed_at.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_recent = failed_at.is_some_and(|at| now.since(at) < FAILING_DUTY_SHOWN);
-        impairments.extend(is_recent.then_some(Impairment::FailingDuty));
         impairments
     }
 
@@ -139,11 +130,6 @@ impl FitnessTable {
     pub fn refusals(&self) -> BTreeMap<String, String> {
         let refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
         refusals.iter().map(|((kind, _), why)| (kind.clone(), why.clone())).collect()
-    }
-
-    /// A leader's duty has failed for long.
-    pub fn note_failing_duty(&self, now: Moment) {
-        *self.duty_failed_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(now);
     }
 
     pub(crate) fn detour_reads(&self) -> MutexGuard<'_, DetourReads> {

@@ -279,7 +279,7 @@ pub struct Obstacle {
     /// of the groups
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
-    /// 0 low space, 1 no space, 2 no listener
+    /// 0 low space, 1 no space, 2 no listener, 3 a failing duty
     #[prost(uint32, tag = "2")]
     pub what: u32,
 }

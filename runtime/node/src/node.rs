@@ -27,7 +27,7 @@ mod topics;
 pub(crate) mod versions;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use polyraft_actors::directory::GroupCell;
@@ -97,6 +97,8 @@ struct Inner {
     chaos: Option<Chaos>,
     metrics: Arc<CallMetrics>,
     creating: Mutex<()>,
+    /// The first panic of a duty, which fails a test of the kit.
+    duty_panic: OnceLock<String>,
 }
 
 /// Handles outlive their node, and must not wait for it.
@@ -173,8 +175,18 @@ impl Node {
 
     fn new(config: NodeConfig, assembly: &Assembly, adapters: Option<Adapters>) -> Self {
         let (parts, chaos) = (assembly.parts.clone(), assembly.chaos.clone());
-        let (metrics, creating) = (CallMetrics::new(), Mutex::new(()));
-        Self { inner: Arc::new(Inner { config, parts, adapters, chaos, metrics, creating }) }
+        let (metrics, creating, duty_panic) = (CallMetrics::new(), Mutex::new(()), OnceLock::new());
+        Self {
+            inner: Arc::new(Inner {
+                config,
+                parts,
+                adapters,
+                chaos,
+                metrics,
+                creating,
+                duty_panic,
+            }),
+        }
     }
 
     /// Connects, looks for an existing cluster, and asks for the configured groups.
@@ -547,6 +559,10 @@ impl Node {
     #[doc(hidden)]
     pub fn parts(&self) -> &Arc<NodeParts> {
         &self.inner.parts
+    }
+
+    pub(crate) fn duty_panic(&self) -> &OnceLock<String> {
+        &self.inner.duty_panic
     }
 
     /// Stops the node: transfers its leaderships while peers can take them, lets what is in flight

@@ -615,6 +615,49 @@ fn a_node_that_starts_with_too_old_a_machine_serves_its_first_call_by_others() {
     });
 }
 
+#[test]
+fn a_kind_that_is_too_old_everywhere_leaves_the_nodes_ready_for_another_kind() {
+    simulate(async {
+        let mut cluster = start(&[("bank", 2); 3]).await;
+        let group = create(&cluster.node(1).api, 1).await[0];
+        assert_eq!(cluster.node(1).api.machine_version(group).await, Ok(2));
+        cluster.options.settings.profile.machines = [("bank".into(), 1), ("mail".into(), 1)].into();
+        cluster.options.service = Arc::new(|_| Some(Box::new(Register { version: 1, mark: 0 })));
+        sleep(DEADLINE).await;
+        for id in 1..=3 {
+            let remains = cluster.crash_node(id).await;
+            cluster.restart(id, remains);
+            is_too_old(&cluster, id, group).await;
+        }
+        let ready = || cluster.nodes.iter().filter(|it| it.api.unready().is_empty()).count();
+        sleep(DEADLINE).await;
+        assert_eq!(ready(), 0, "nothing serves");
+        cluster.node(1).api.create_topic(TopicSpec::new("mail", "mail")).await.unwrap();
+        sleep(DEADLINE).await;
+        assert_eq!(ready(), 3);
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn the_view_of_the_cluster_names_a_duty_that_fails_on_all_nodes() {
+    simulate(async {
+        let cluster = start(&[("bank", 1); 3]).await;
+        let lead = async |id| {
+            let topic = cluster.node(id).api.ensure_topic(TopicSpec::new("accounts", "bank")).await;
+            topic.unwrap().lead(async |_, _| Err("no route".into())).await;
+        };
+        let duties = async { tokio::join!(lead(1), lead(2), lead(3)) };
+        tokio::time::timeout(2 * DEADLINE, duties).await.unwrap_err();
+        let troubles = ClusterView::of(&cluster.node(2).api).await.health.unwrap().node_troubles();
+        assert!(
+            troubles.contains("a duty of kind \"bank\" has kept failing on node"),
+            "{troubles}"
+        );
+        cluster.stop().await;
+    });
+}
+
 /// Nodes 1 and 2 have version 2, and keep its answer for good. The others change their programs.
 async fn change_programs_at_random(seed: u64) -> usize {
     backup::transfer::block_in_place();

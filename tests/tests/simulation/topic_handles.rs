@@ -14,8 +14,8 @@ use polyraft::backup::{self, BackupOptions, RestoreOptions};
 use polyraft::typed::{self, CallError, Format, Json, Machine, Typed};
 use polyraft::{
     ApplyContext, ApplyError, GroupSpec, Health, Impairment, KEY_PARTITIONS_SETTING, MetadataError,
-    NoMachine, Node, NodeId, ReplicaError, Role, State, StateMachine, TopicConfig, TopicError,
-    TopicHandle, TopicSpec,
+    NoMachine, Node, NodeId, Obstacle, ReplicaError, Role, State, StateMachine, TopicConfig,
+    TopicError, TopicHandle, TopicSpec,
 };
 use polyraft_tests::harness::memory_node::{
     MemoryCluster, MemoryOptions, Threads, settings, simulate, wait_until,
@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 const DEADLINE: Duration = Duration::from_secs(90);
+const FAILING_ON_1: (NodeId, Obstacle) = (NodeId::new(1), Obstacle::FailingDuty);
 
 /// A command adds to one number, which never falls below zero.
 struct Stock;
@@ -350,7 +351,7 @@ fn a_duty_that_keeps_failing_is_reported_and_moves() {
         let (cluster, nodes) = start().await;
         lose_duty(&nodes, || "no route to the mail server").await;
         let impairments = || nodes[0].fitness().impairments();
-        assert_eq!(impairments(), [Impairment::FailingDuty]);
+        assert_eq!(Vec::from_iter(impairments().iter().map(Impairment::as_str)), ["failing_duty"]);
         wait_until("its end", 4 * DEADLINE, || impairments().is_empty()).await;
         cluster.stop().await;
     });
@@ -366,7 +367,7 @@ fn a_duty_that_keeps_timing_out_is_reported() {
             Err("timed out".into())
         };
         tokio::time::timeout(5 * DEADLINE, topics[0].lead(duty)).await.unwrap_err();
-        assert_eq!(nodes[0].fitness().impairments(), [Impairment::FailingDuty]);
+        assert_eq!(nodes[1].fitness().obstacles("stock"), [FAILING_ON_1]);
         cluster.stop().await;
     });
 }
@@ -387,17 +388,13 @@ fn a_kind_without_machines_leaves_the_nodes_ready_for_another_kind() {
 }
 
 #[test]
-fn a_node_whose_duties_have_panicked_refuses_clients_until_they_run_again() {
+fn a_duty_that_panics_is_a_failing_duty_and_no_outage() {
     simulate(async {
         let (cluster, nodes) = start().await;
         let topic = lose_duty(&nodes, || panic!("out of stamps")).await;
-        let fitness = nodes[0].fitness();
-        fitness.set_refusal("stock", Some("a reason of the service's own"));
-        fitness.set_refusal("stock", None);
-        assert_eq!(nodes[0].unready(), [r#"a duty of topic "stock" has panicked: out of stamps"#]);
-        assert!(!fitness.obstacles("stock").is_empty());
-        tokio::time::timeout(DEADLINE, topic.lead(|_, _| pending())).await.unwrap_err();
-        assert_eq!((fitness.refusal("stock"), fitness.obstacles("stock")), (None, vec![]));
+        assert_eq!(nodes[1].fitness().obstacles("stock"), [FAILING_ON_1]);
+        assert_eq!(nodes[0].unready(), [""; 0]);
+        assert_eq!(nodes[0].fitness().outage(topic.partition(0).unwrap().id()), None);
         cluster.stop().await;
     });
 }

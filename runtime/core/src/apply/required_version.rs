@@ -20,14 +20,23 @@ use crate::proposals::stamp::{Client, Stamp};
 /// The session whose opening carries a version. No client's name begins like this.
 pub const SESSION: &str = "\0machine version";
 
+const ADVICE: &str = "start a newer program on this node";
+
 /// The group may have commands or rows that the machine would misread.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the state machine has version {version}, and the group needs {required} or later: start a newer program on this node"
+    "the state machine has version {version}, and the group needs {required} or later: {ADVICE}"
 )]
 pub struct MachineTooOld {
     version: u32,
     required: u32,
+}
+
+impl MachineTooOld {
+    /// Whether this error is the reason of a replica's `fault`.
+    pub fn has_caused(fault: &str) -> bool {
+        fault.contains(ADVICE)
+    }
 }
 
 #[derive(Message)]

@@ -176,7 +176,8 @@ fn condition_to_proto(condition: &NodeCondition) -> proto::NodeCondition {
 /// An obstacle of a later release is left out, and such a disk is not taken for sound.
 fn condition_from_proto(raw: proto::NodeCondition) -> NodeCondition {
     let disks = [DiskCondition::Sound, DiskCondition::Slow, DiskCondition::Stalled];
-    let obstacles = [Obstacle::LowSpace, Obstacle::NoSpace, Obstacle::NoListener];
+    let obstacles =
+        [Obstacle::LowSpace, Obstacle::NoSpace, Obstacle::NoListener, Obstacle::FailingDuty];
     let obstacle = |raw: proto::Obstacle| Some((raw.kind, *obstacles.get(raw.what as usize)?));
     let slow = |nodes: Vec<u64>, lane| nodes.into_iter().map(move |it| (NodeId::new(it), lane));
     NodeCondition {
@@ -251,9 +252,14 @@ mod tests {
                 at_quota: [GroupId::new(8)].into(),
                 missing: [NodeId::new(4)].into(),
                 slow: [(NodeId::new(2), Lane::Append), (NodeId::new(3), Lane::Request)].into(),
-                obstacles: [Obstacle::LowSpace, Obstacle::NoSpace, Obstacle::NoListener]
-                    .map(|obstacle| (format!("{obstacle:?}"), obstacle))
-                    .into(),
+                obstacles: [
+                    Obstacle::LowSpace,
+                    Obstacle::NoSpace,
+                    Obstacle::NoListener,
+                    Obstacle::FailingDuty,
+                ]
+                .map(|obstacle| (format!("{obstacle:?}"), obstacle))
+                .into(),
             }),
             reports: ReportStatus { sent: 4, missed: 5, out: vec![GroupId::new(6)] },
         }

@@ -214,7 +214,8 @@ async fn keep_duties(service: Arc<impl Service>, node: Node, recorder: Arc<Recor
         }
     });
     poll_fn(|cx| {
-        catch_panic(|| repeated.as_mut().poll(cx)).unwrap_or_else(|panic| {
+        let polled = catch_panic(|| repeated.as_mut().poll(cx));
+        node.duty_panic().get().cloned().map_or(polled, Err).unwrap_or_else(|panic| {
             recorder.fail(format!("the duties of node {id} {panic}"));
             Poll::Ready(())
         })

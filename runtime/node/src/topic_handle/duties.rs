@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::ops::Range;
-use std::panic::{AssertUnwindSafe, resume_unwind};
+use std::panic::AssertUnwindSafe;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -52,21 +52,17 @@ struct Led {
 impl TopicHandle {
     /// Runs `duty` for each partition while this node leads it, until the node stops. Call it on every node.
     ///
-    /// `duty` gets the partition's [guard](LeaderGuard) and index, and is dropped when the leadership ends. After an error, which is
+    /// `duty` gets the partition's [guard](LeaderGuard) and index, and is dropped when the leadership ends. After an error or a panic, which is
     /// logged, it is called again in 0.1 to 5 s. After `Ok` it is not called before the next term. Added and restored partitions
     /// are included. A topic of this name that does not fit the handle gets no duties.
     ///
-    /// After five errors in a row and 30 s, the node reports [`Impairment::FailingDuty`](crate::Impairment::FailingDuty), and the
+    /// After five errors in a row and 30 s, the node reports [`Obstacle::FailingDuty`](crate::Obstacle::FailingDuty) to all nodes, and the
     /// next voter in sync gets the leadership. If the balancer brings it back, five errors suffice. A call that has run for 5 minutes begins a new row.
     ///
     /// All duties run within this future, so they may borrow, and must not block.
     ///
     /// # Cancellation
     /// Dropping the future drops all duties.
-    ///
-    /// # Panics
-    /// If a duty does. If the process survives that, the node [refuses](crate::Fitness::set_refusal) the clients of the topic's
-    /// kind, and gives up its leaderships, until this is called again.
     ///
     /// # Examples
     /// ```
@@ -81,20 +77,6 @@ impl TopicHandle {
     /// # }
     /// ```
     pub async fn lead<F>(&self, duty: impl Fn(LeaderGuard, u32) -> F)
-    where
-        F: Future<Output = Result<(), Box<dyn Error + Send + Sync>>>,
-    {
-        let source = format!("duties of {}", self.name);
-        self.node.fitness().set_refusal_by(&source, &self.kind, None);
-        if let Err(panic) = AssertUnwindSafe(self.run_duties(duty)).catch_unwind().await {
-            let why =
-                format!("a duty of topic {:?} has panicked: {}", self.name, panic_text(&*panic));
-            self.node.fitness().set_refusal_by(&source, &self.kind, Some(&why));
-            resume_unwind(panic);
-        }
-    }
-
-    async fn run_duties<F>(&self, duty: impl Fn(LeaderGuard, u32) -> F)
     where
         F: Future<Output = Result<(), Box<dyn Error + Send + Sync>>>,
     {
@@ -182,11 +164,18 @@ impl TopicHandle {
         let (mut failures, mut failing_since) = (0, Instant::now());
         loop {
             let began = Instant::now();
-            let Err(error) = duty().await else { return };
+            let error = match AssertUnwindSafe(async { duty().await }).catch_unwind().await {
+                Ok(Ok(())) => return,
+                Ok(Err(error)) => with_causes(&*error),
+                Err(panic) => {
+                    let text = format!("panicked: {}", panic_text(&*panic));
+                    self.node.duty_panic().get_or_init(|| text.clone());
+                    text
+                }
+            };
             if began.elapsed() > RETRY_PAUSE_MAX {
                 pause = RETRY_PAUSE_MIN;
             }
-            let error = with_causes(&*error);
             tracing::warn!(topic = %self.name, index, error, ?pause, "a leader's duty has failed, and is repeated");
             if failures == 0 || began.elapsed() >= SOUND_RUN {
                 (failures, failing_since) = (0, Instant::now());
@@ -208,7 +197,7 @@ impl TopicHandle {
     /// Reports a duty that keeps failing, and has the next voter try it. The order of their ids gives each one its turn.
     async fn pass_on(&self, group: &GroupHandle, index: u32) {
         let (parts, own) = (self.node.parts(), self.node.id());
-        parts.directory.fitness.note_failing_duty(parts.clock.now());
+        parts.directory.fitness.conditions().note_failing_duty(&self.kind);
         let Some(led) = group.leadership() else { return };
         let status = group.status();
         let able = led.in_sync().filter(|node| *node != own && parts.could_lead(*node, &status));

@@ -7,28 +7,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use polyraft::{
     ClusterHealth, GroupHealth, GroupId, GroupRecord, Impairment, Node, NodeHealth, NodeId,
-    NodeState, Obstacle, Outage, Placement, REGISTRY_GROUP, Registry, Risk,
+    NodeState, Obstacle, Outage, Placement, REGISTRY_GROUP, Risk,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::cluster_report::{ClusterReport, MemberReport};
 use crate::cluster::wording;
-use crate::kinds::{KEYSPACE, Kinds, of_topic, shown};
+use crate::kinds::{KEYSPACE, Kinds, shown};
 
 /// The first cluster version whose nodes tell each other of their replicas.
 const VERSION_WITH_HEALTH: u32 = 2;
 /// The first one whose leaders report to all nodes.
 const VERSION_WITH_REPORTS: u32 = 6;
-
-/// See [`HealthView::without_topic`].
-fn without_topic(registry: &Registry) -> BTreeSet<u64> {
-    let is_left = |(group, record): &(&GroupId, &GroupRecord)| {
-        !record.is_removed
-            && of_topic(&record.name).is_some()
-            && registry.partition_of(**group).is_none()
-    };
-    registry.groups().iter().filter(is_left).map(|(group, _)| group.get()).collect()
-}
 
 /// The answer of `GET /cluster`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -92,7 +82,7 @@ pub struct HealthView {
     /// The groups whose replicas differ without a majority, by title.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disputed: Vec<String>,
-    /// A sentence for each kind whose clients an embedding program refuses on some node.
+    /// A sentence for each kind whose clients an embedding program refuses on some node, or whose duties keep failing there.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unserved: Vec<String>,
 }
@@ -206,24 +196,36 @@ pub fn out_of_service(node: &Node) -> Option<String> {
     }
 }
 
-/// Nodes with keyspaces are left out: `polyraft node` may lack a listener by its configuration, which only its groups' outages show.
+/// The listeners of nodes with keyspaces are left out: `polyraft node` may lack a listener by its configuration, which only its groups' outages show.
 fn unserved(node: &Node) -> Vec<String> {
-    let (metadata, mut refusing) = (node.metadata(), BTreeMap::<&str, BTreeSet<u64>>::new());
+    let (metadata, mut found) = (node.metadata(), BTreeMap::<_, BTreeSet<u64>>::new());
     let members = metadata.nodes().iter().filter(|(_, record)| record.is_member());
     for &id in members.map(|(id, _)| id) {
         let kinds = Vec::from_iter(metadata.machines(id).map(|(kind, _)| kind));
-        for &kind in kinds.iter().filter(|_| !kinds.contains(&KEYSPACE)) {
-            if node.fitness().obstacles(kind).contains(&(id, Obstacle::NoListener)) {
-                refusing.entry(kind).or_default().insert(id.get());
+        let obstacles: &[_] = match kinds.contains(&KEYSPACE) {
+            true => &[Obstacle::FailingDuty],
+            false => &[Obstacle::NoListener, Obstacle::FailingDuty],
+        };
+        for kind in kinds {
+            for &obstacle in obstacles {
+                if node.fitness().obstacles(kind).contains(&(id, obstacle)) {
+                    found.entry((kind, obstacle)).or_default().insert(id.get());
+                }
             }
         }
     }
-    let sentence = |(kind, nodes): (&str, BTreeSet<u64>)| {
-        let (why, kind) = (node.fitness().refusal(kind), shown(kind));
+    let sentence = |((kind, obstacle), nodes): ((&str, Obstacle), BTreeSet<u64>)| {
+        let (why, kind, nodes) =
+            (node.fitness().refusal(kind), shown(kind), wording::nodes(&nodes));
+        if obstacle == Obstacle::FailingDuty {
+            return format!(
+                "a duty of kind {kind:?} has kept failing on {nodes}: the log there says why"
+            );
+        }
         let why = why.unwrap_or_else(|| format!("the log or /readyz/{kind} there says why"));
-        format!("no client of kind {kind:?} is served on {}: {why}", wording::nodes(&nodes))
+        format!("no client of kind {kind:?} is served on {nodes}: {why}")
     };
-    refusing.into_iter().map(sentence).collect()
+    found.into_iter().map(sentence).collect()
 }
 
 fn disputed(health: &ClusterHealth) -> Vec<String> {
@@ -371,7 +373,9 @@ impl HealthView {
             registry: keyspaces.remove(&REGISTRY_GROUP.get()),
             keyspaces,
             lost: health.lost_partitions(),
-            without_topic: health.registry.as_deref().map(without_topic).unwrap_or_default(),
+            without_topic: (health.registry.iter())
+                .flat_map(|it| it.partitions_without_topic().map(GroupId::get))
+                .collect(),
             disputed: disputed(health),
             unserved: unserved(node),
             deleting: deleted.map(|(id, record)| (id.get(), holders(record))).collect(),
