@@ -253,7 +253,8 @@ run_node() {
     cp "$config" "$root/etc/polyraft/node.toml"
     unshare --net --mount --pid --fork --kill-child bash -euo pipefail -s "$root" "$certs" "$hook" "$program" <<'RUN'
 root="$1" certs="$2"
-read -ra hook < <(sed 's/--wait [0-9]*s/--wait 1s/' <<<"$3")
+# A new node answers once it has had 2 s to hear its peers.
+read -ra hook < <(sed 's/--wait [0-9]*s/--wait 5s/' <<<"$3")
 ip link set lo up
 mount --bind "$root" "$root"
 mount -t tmpfs -o uid=65532,gid=65532,mode=700 data "$root/var/lib/polyraft"
