@@ -263,7 +263,7 @@ fn a_recovery_at_an_earlier_cluster_version_keeps_the_settings_that_a_survivor_h
         let topics = [create("a").await.unwrap(), create("b").await.unwrap()];
         tokio::time::sleep(DEADLINE).await;
         let [fourth, fifth] = [cluster.crash_node(4).await, cluster.crash_node(5).await];
-        for (topic, minimum) in topics.iter().zip([2, 3]) {
+        for (topic, minimum) in topics.iter().zip([1, 3]) {
             let mut config = topic.config().clone();
             config.settings.insert("retention".into(), "for ever".into());
             config.min_in_sync = Some(minimum);
@@ -292,7 +292,10 @@ fn a_recovery_at_an_earlier_cluster_version_keeps_the_settings_that_a_survivor_h
         let registry = survivor.read_metadata().await.unwrap();
         assert_eq!(registry.version(), WITH_MOMENTS);
         let kept = registry.topics().filter(|it| it.config().settings.contains_key("retention"));
-        assert_eq!(kept.count(), 2);
+        assert_eq!(
+            Vec::from_iter(kept.map(|it| (it.name(), it.min_in_sync()))),
+            [("a", 1), ("b", 3)]
+        );
         cluster.stop().await;
     });
 }

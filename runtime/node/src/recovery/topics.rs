@@ -8,26 +8,29 @@ use std::collections::BTreeMap;
 
 use polyraft_actors::control::maintenance::{Outcome, Refused};
 use polyraft_core::cluster::registry::{KnownTopics, Registry};
-use polyraft_core::cluster::topic::Topic;
+use polyraft_core::cluster::topic::{Topic, TopicConfig};
 use polyraft_core::error::with_causes;
 use serde::{Deserialize, Serialize};
 
 use crate::MetadataError;
 use crate::node::Node;
 
-/// A topic's settings, as a survivor has read them. The later ones are greater.
+/// A topic's settings, metadata and minimum, as a survivor has read them. The later ones are greater.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct KnownSettings {
     epoch: u64,
     settings: BTreeMap<String, String>,
+    metadata: Vec<u8>,
+    min_in_sync: Option<u8>,
 }
 
 /// By topic id.
 pub(super) fn not_carried(known: &Registry) -> BTreeMap<String, KnownSettings> {
     let carried = KnownTopics::of(known).map(|it| it.carried()).unwrap_or_default();
     let entry = |topic: &Topic| {
-        let (epoch, settings) = (topic.epoch(), topic.config().settings.clone());
-        (topic.id().to_string(), KnownSettings { epoch, settings })
+        let TopicConfig { settings, metadata, min_in_sync, .. } = topic.config().clone();
+        let (epoch, metadata) = (topic.epoch(), metadata.into());
+        (topic.id().to_string(), KnownSettings { epoch, settings, metadata, min_in_sync })
     };
     known.topics().filter(|topic| !carried.contains(&topic.id())).map(entry).collect()
 }
@@ -38,16 +41,32 @@ pub(super) async fn repeat(node: &Node, topic: &Topic, known: &KnownSettings) ->
         return Ok(());
     }
     let mut config = topic.config().clone();
-    config.settings = known.settings.clone();
-    match node.alter_topic(topic.id(), topic.epoch(), config).await {
-        // An earlier attempt has made the change, or an operator a later one.
-        Ok(_) | Err(MetadataError::StaleEpoch { .. }) => {
+    (config.settings, config.metadata) = (known.settings.clone(), known.metadata.clone().into());
+    let mut with_minimum = config.clone();
+    with_minimum.min_in_sync = known.min_in_sync;
+    match alter(node, topic, with_minimum).await {
+        // It may need voters that a later change had added.
+        Err(Refused(why)) => {
             tracing::warn!(
                 topic = topic.name(),
-                "the recovered registry has missed changes of a topic, and gets only its settings back"
+                why,
+                "a topic keeps its earlier minimum of replicas in sync"
             );
-            Ok(())
+            alter(node, topic, config).await?;
         }
+        outcome => outcome?,
+    }
+    tracing::warn!(
+        topic = topic.name(),
+        "a topic has its later settings again, and may lack partitions or voters that were added"
+    );
+    Ok(())
+}
+
+async fn alter(node: &Node, topic: &Topic, config: TopicConfig) -> Outcome<()> {
+    match node.alter_topic(topic.id(), topic.epoch(), config).await {
+        // An earlier attempt has made the change, or an operator a later one.
+        Ok(_) | Err(MetadataError::StaleEpoch { .. }) => Ok(()),
         Err(MetadataError::Registry(error)) => Err(error.into()),
         Err(error) => Err(Refused(with_causes(&error))),
     }
