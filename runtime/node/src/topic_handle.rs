@@ -90,7 +90,7 @@ pub enum TopicError {
         asked: u32,
     },
     /// The index is too high, or the partition is [lost](crate::ClusterHealth::lost_partitions). A retry helps while a restore fills it.
-    #[error("topic {name:?} has no partition {index}")]
+    #[error("topic {name:?} has no partition {index}, or has lost it")]
     #[non_exhaustive]
     NoPartition {
         /// The topic.

@@ -651,7 +651,7 @@ fn the_view_of_the_cluster_names_a_duty_that_fails_on_all_nodes() {
         tokio::time::timeout(2 * DEADLINE, duties).await.unwrap_err();
         let troubles = ClusterView::of(&cluster.node(2).api).await.health.unwrap().node_troubles();
         assert!(
-            troubles.contains("a duty of kind \"bank\" has kept failing on node"),
+            troubles.contains("a duty of kind \"bank\" has kept failing on nodes 1,2,3"),
             "{troubles}"
         );
         cluster.stop().await;

@@ -358,6 +358,26 @@ fn a_duty_that_keeps_failing_is_reported_and_moves() {
 }
 
 #[test]
+fn a_duty_reaches_the_only_voter_on_which_it_works() {
+    simulate(async {
+        let (cluster, nodes) = start().await;
+        let topics = ensure_everywhere(&nodes, stock(1).pin(0, [1, 2, 3].map(NodeId::new))).await;
+        sleep(DEADLINE).await;
+        let is_done = Cell::new(false);
+        let failing = |at: usize| topics[at].lead(async |_, _| Err("no route".into()));
+        let working = topics[2].lead(async |_, _| {
+            is_done.set(true);
+            Ok(())
+        });
+        tokio::select! {
+            _ = async { tokio::join!(failing(0), failing(1), working) } => panic!("they never end"),
+            () = wait_until("the duty on node 3", DEADLINE, || is_done.get()) => {}
+        }
+        cluster.stop().await;
+    });
+}
+
+#[test]
 fn a_duty_that_keeps_timing_out_is_reported() {
     simulate(async {
         let (cluster, nodes) = start().await;

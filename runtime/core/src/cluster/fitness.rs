@@ -469,6 +469,7 @@ impl Conditions {
                 && !self.has_slower_quorum(node, voters)
                 && !is_only_there(NodeCondition::lacks_space)
                 && !is_only_there(|it, kind| it.has(kind, Obstacle::NoListener))
+                && !is_only_there(|it, kind| it.has(kind, Obstacle::FailingDuty))
     }
 
     /// Whether `node` says that it makes no entries durable. It may still answer Raft's heartbeats.

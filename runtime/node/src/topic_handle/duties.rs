@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use polyraft_core::cluster::fitness::Obstacle;
 use polyraft_core::cluster::topic::{PartitionName, TopicId};
 use polyraft_core::error::{panic_text, with_causes};
 use polyraft_core::ids::{GroupId, Term};
@@ -56,7 +57,7 @@ impl TopicHandle {
     /// logged, it is called again in 0.1 to 5 s. After `Ok` it is not called before the next term. Added and restored partitions
     /// are included. A topic of this name that does not fit the handle gets no duties.
     ///
-    /// After five errors in a row and 30 s, the node reports [`Obstacle::FailingDuty`](crate::Obstacle::FailingDuty) to all nodes, and the
+    /// After five errors in a row and 30 s, the node reports [`Obstacle::FailingDuty`] to all nodes, and the
     /// next voter in sync gets the leadership. If the balancer brings it back, five errors suffice. A call that has run for 5 minutes begins a new row.
     ///
     /// All duties run within this future, so they may borrow, and must not block.
@@ -194,14 +195,19 @@ impl TopicHandle {
         }
     }
 
-    /// Reports a duty that keeps failing, and has the next voter try it. The order of their ids gives each one its turn.
+    /// Reports a duty that keeps failing, and has the next voter try it. Those without failures come first, and the order of
+    /// their ids gives each one its turn.
     async fn pass_on(&self, group: &GroupHandle, index: u32) {
         let (parts, own) = (self.node.parts(), self.node.id());
         parts.directory.fitness.conditions().note_failing_duty(&self.kind);
         let Some(led) = group.leadership() else { return };
         let status = group.status();
         let able = led.in_sync().filter(|node| *node != own && parts.could_lead(*node, &status));
-        let Some(next) = able.min_by_key(|node| (*node < own, *node)) else { return };
+        let obstacles = self.node.fitness().obstacles(&self.kind);
+        let has_failed = |node| obstacles.contains(&(node, Obstacle::FailingDuty));
+        let Some(next) = able.min_by_key(|node| (has_failed(*node), *node < own, *node)) else {
+            return;
+        };
         tracing::warn!(topic = %self.name, index, %next, "a duty keeps failing, and another node gets the leadership");
         if let Err(error) = self.node.move_leader(group.id(), next).await {
             tracing::warn!(topic = %self.name, index, %error, "a failing duty stays on this node");

@@ -16,7 +16,7 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::routing::get;
 use axum::{Extension, Router};
-use polyraft::{GroupHandle, GroupId, Impairment, Node, Outage, REGISTRY_GROUP, Registry};
+use polyraft::{GroupHandle, GroupId, Health, Impairment, Node, Outage, REGISTRY_GROUP, Registry};
 use polyraft_api::report::readiness_of;
 
 use super::Admin;
@@ -237,7 +237,10 @@ fn why_no_writes(
         Some(outage) if outage.lacks_leader() && registry.restored_from(group).1.is_some() => {
             Some("its restore is unfinished".to_owned())
         }
-        Some(outage) => Some(outage.to_string()),
+        Some(outage) => Some(match node.group_by_id(group).map(|it| it.status().health) {
+            Some(Health::Faulted(why)) => format!("{outage}; its replica here is faulted: {why}"),
+            _ => outage.to_string(),
+        }),
     }
 }
 
