@@ -1,6 +1,7 @@
 //! Retention: one sweep per node finds the partitions with a segment to remove, and their leaders propose that.
 //!
 //! Promise: it reads only the tails, so idle partitions stay idle. A partition without a quorum delays no other.
+//! It removes nothing for ten minutes after a recovery of the registry.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -21,6 +22,8 @@ const INTERVALS_MAX: usize = 5;
 const REGISTRY_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Proposals at once. The others wait for the next sweep.
 const TRIMS_MAX: usize = 1_024;
+/// A recovered registry may have a shorter retention, until the recovery or an operator repeats the later one.
+const RECOVERY_WAIT: Duration = Duration::from_secs(600);
 
 pub struct Retention {
     cluster: Arc<Cluster>,
@@ -29,6 +32,24 @@ pub struct Retention {
     trimming: HashSet<GroupId>,
     /// The partitions with a segment to remove: its base offset, and since when.
     due: HashMap<GroupId, (i64, Instant)>,
+    recovery: RecoveryWait,
+}
+
+/// The registry has no time of its recovery, so the wait begins when this node sees that, and again after a restart.
+#[derive(Default)]
+struct RecoveryWait {
+    seen: u64,
+    until: Option<Instant>,
+}
+
+impl RecoveryWait {
+    fn is_on(&mut self, recoveries: u64) -> bool {
+        if recoveries > self.seen {
+            tracing::info!("the registry was recovered, so retention waits for {RECOVERY_WAIT:?}");
+            *self = Self { seen: recoveries, until: Some(Instant::now() + RECOVERY_WAIT) };
+        }
+        self.until.is_some_and(|until| Instant::now() < until)
+    }
 }
 
 impl Retention {
@@ -39,6 +60,7 @@ impl Retention {
             trims: JoinSet::new(),
             trimming: HashSet::new(),
             due: HashMap::new(),
+            recovery: RecoveryWait::default(),
         }
     }
 
@@ -53,6 +75,7 @@ impl Retention {
             let led = self.sweep(tails);
             if !led.is_empty()
                 && let Some(registry) = self.current_settings().await
+                && !self.recovery.is_on(registry.recoveries())
             {
                 led.into_iter().for_each(|(group, tail)| self.propose(&registry, group, &tail));
             }
@@ -65,12 +88,16 @@ impl Retention {
         let (node, earlier) = (&self.cluster.node, std::mem::take(&mut self.due));
         let (registry, mut trims, mut bytes, mut led) =
             (node.metadata(), HashMap::new(), 0, Vec::new());
+        let is_waiting = self.recovery.is_on(registry.recoveries());
         for tail in tails {
             let summary = tail.summary();
             bytes += summary.bytes;
             let trim =
                 trims.entry(tail.topic).or_insert_with(|| trim_of(&self.cluster, &registry, &tail));
-            let Some(oldest) = trim.and_then(|trim| summary.due(&trim)) else { continue };
+            let Some(oldest) = trim.filter(|_| !is_waiting).and_then(|trim| summary.due(&trim))
+            else {
+                continue;
+            };
             let known = earlier.get(&tail.group).filter(|(base, _)| *base == oldest.base);
             self.due.insert(tail.group, known.copied().unwrap_or((oldest.base, Instant::now())));
             let group = node.group_by_id(tail.group).filter(|it| it.status().role == Role::Leader);
@@ -112,4 +139,22 @@ impl Retention {
 
 fn trim_of(cluster: &Cluster, registry: &Registry, tail: &Tail) -> Option<Trim> {
     Some(Trim::of(&TopicSettings::of(registry.topic_by_id(tail.topic)?), cluster.expiry_ms()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn each_recovery_begins_a_wait_that_ends() {
+        let mut wait = RecoveryWait::default();
+        assert!(!wait.is_on(0));
+        for recoveries in [1, 2] {
+            assert!(wait.is_on(recoveries));
+            sleep(RECOVERY_WAIT / 2).await;
+            assert!(wait.is_on(recoveries - 1), "an older copy does not end it");
+            sleep(RECOVERY_WAIT / 2).await;
+            assert!(!wait.is_on(recoveries));
+        }
+    }
 }

@@ -38,6 +38,11 @@ impl Registry {
         (self.backed_up_ms > 0).then_some(self.backed_up_ms)
     }
 
+    /// How often the registry itself was recovered. Each time, it may have lost its latest changes.
+    pub fn recoveries(&self) -> u64 {
+        self.revision / NUMBERS_SKIPPED
+    }
+
     /// The data directories that recoveries have given up, each with its node.
     pub fn given_up(&self) -> impl Iterator<Item = (NodeId, u64)> {
         self.given_up.iter().flat_map(|(node, all)| all.iter().map(|data| (*node, *data)))

@@ -200,6 +200,25 @@ async fn retention_holds_a_partition_at_its_size() {
 }
 
 #[tokio::test]
+async fn retention_waits_after_a_recovery_of_the_registry() {
+    let shape = |it: TopicSpec| it.setting("retention.bytes", "2000000");
+    let brokers = Brokers::start(3, false, shape).await;
+    let mut client = brokers.lead(1, 0).await;
+    brokers.cluster.lose_quorum().await;
+    let node = &brokers.broker(1).node;
+    let plan = until(async || node.plan_recovery([2, 3].map(NodeId::new), []).await.ok()).await;
+    node.recover(&plan).await.unwrap();
+    assert_eq!(node.read_metadata().await.unwrap().recoveries(), 1);
+    let first = until(async || client.produce(1, record(&[0; 500_000])).await.ok()).await;
+    for _ in 0..20 {
+        client.produce(1, record(&[0; 500_000])).await.unwrap();
+    }
+    // Three sweeps.
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    assert_eq!(client.fetch(first, 1).await, Ok(vec![first]));
+}
+
+#[tokio::test]
 async fn a_new_leader_knows_the_producers_and_where_each_epoch_ends() {
     let brokers = Brokers::start(3, false, |it| it).await;
     let mut first = brokers.lead(1, 0).await;
