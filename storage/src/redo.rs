@@ -30,6 +30,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use bytes::Bytes;
 use polyraft_core::cluster::cluster_version::WITH_DIGESTS;
+use polyraft_core::crc;
 use polyraft_core::failpoint::{self, Step};
 use polyraft_core::ports::StorageError;
 
@@ -396,7 +397,7 @@ fn check_table(
 fn last_key_crc(read: &(impl TableRead + ?Sized), table: TableId) -> Result<u64, StorageError> {
     let mut crc = u64::MAX;
     read.scan(table, Bound::Unbounded, Bound::Unbounded, true, &mut |key, _| {
-        crc = u64::from(crc32c::crc32c(key));
+        crc = u64::from(crc::of(key));
         false
     })?;
     Ok(crc)
@@ -423,7 +424,7 @@ fn number(
 fn number_row(number: u64) -> [u8; 12] {
     let mut row = [0; 12];
     row[..8].copy_from_slice(&number.to_be_bytes());
-    let crc = crc32c::crc32c(&row[..8]);
+    let crc = crc::of(&row[..8]);
     row[8..].copy_from_slice(&crc.to_le_bytes());
     row
 }

@@ -1,8 +1,11 @@
 //! CRC-32C of payloads, and of two runs of bytes from the checksum of each: a payload is then read only once.
 //!
-//! Source: zlib's `crc32_combine`. The crate's own takes longer than reading 64 KiB again.
+//! Source: zlib's `crc32_combine`. A general one takes longer than reading 64 KiB again.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use crc_fast::CrcAlgorithm::Crc32Iscsi;
+use crc_fast::Digest;
 
 /// Bit-reversed, as the checksums are.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
@@ -21,13 +24,21 @@ const POWERS: [u32; 64] = {
 
 static SUMMED: AtomicU64 = AtomicU64::new(0);
 
+/// The checksum of `bytes`.
+#[inline]
+pub fn of(bytes: &[u8]) -> u32 {
+    append(0, bytes)
+}
+
 /// The checksum of what `before` covers, followed by `bytes`. That of nothing is 0.
 #[inline]
 pub fn append(before: u32, bytes: &[u8]) -> u32 {
     if bytes.len() >= COUNTED_BYTES_MIN {
         SUMMED.fetch_add(bytes.len() as u64, Relaxed);
     }
-    crc32c::crc32c_append(before, bytes)
+    let mut digest = Digest::new_with_init_state(Crc32Iscsi, (!before).into());
+    digest.update(bytes);
+    digest.finalize() as u32
 }
 
 /// The checksum of two runs, one after the other. The second has `second_bytes`.
@@ -74,6 +85,17 @@ mod tests {
         assert!((0..800).all(|bit| is_one_bit(difference(&[bit]), 100)));
         assert!((0..32).all(|bit| is_one_bit(1 << bit, 100)));
         assert!((1..800).all(|bit| !is_one_bit(difference(&[0, bit]), 100)));
+    }
+
+    /// Vector code has paths of its own for short runs, for unaligned starts and for what is left at the end.
+    #[test]
+    fn every_length_and_alignment_gives_the_checksum_of_earlier_releases() {
+        let bytes = Vec::from_iter((0..70_000_u32).map(|at| (at * 31 % 251) as u8));
+        for length in (0..1_500).chain([4_096, 16_385, 65_532]) {
+            for run in (0..64).map(|start| &bytes[start..start + length]) {
+                assert_eq!(append(7, run), crc32c::crc32c_append(7, run), "{length} bytes");
+            }
+        }
     }
 
     #[test]

@@ -16,6 +16,7 @@ use std::time::Duration;
 use polyraft_core::cluster::registry::{MetadataError, Registry};
 use polyraft_core::cluster::skip::ReplicaError;
 use polyraft_core::cluster::topic::{KEY_PARTITIONS_SETTING, Topic, TopicSpec};
+use polyraft_core::crc;
 use tokio::time::sleep;
 
 use crate::group_handle::GroupHandle;
@@ -297,7 +298,7 @@ impl std::fmt::Debug for TopicHandle {
 }
 
 fn index_for(key: &[u8], partitions: u32) -> u32 {
-    crc32c::crc32c(key) % partitions
+    crc::of(key) % partitions
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
+use polyraft_core::crc;
 use polyraft_core::failpoint::{self, Step};
 use rustix::fs::FlockOperation;
 
@@ -114,14 +115,14 @@ pub(super) fn mend(dir: &Path) -> io::Result<()> {
 
 /// `text` with a last line that holds its checksum.
 pub(crate) fn with_sum(text: String) -> String {
-    let sum = crc32c::crc32c(text.as_bytes());
+    let sum = crc::of(text.as_bytes());
     text + &format!("crc32c {sum:08x}\n")
 }
 
 /// The text that [`with_sum`] was given; `None` if anything of it has changed.
 pub(crate) fn without_sum(text: &str) -> Option<&str> {
     let (body, sum) = text.rsplit_once("crc32c ")?;
-    (sum == format!("{:08x}\n", crc32c::crc32c(body.as_bytes()))).then_some(body)
+    (sum == format!("{:08x}\n", crc::of(body.as_bytes()))).then_some(body)
 }
 
 fn is_whole(bytes: &[u8]) -> bool {

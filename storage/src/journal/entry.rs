@@ -73,5 +73,5 @@ fn checksum(group: GroupId, index: LogIndex, bytes: &[u8]) -> u32 {
     let mut place = [0; 16];
     place[..8].copy_from_slice(&group.get().to_le_bytes());
     place[8..].copy_from_slice(&index.get().to_le_bytes());
-    crc::append(crc::append(0, &place), bytes)
+    crc::append(crc::of(&place), bytes)
 }

@@ -7,6 +7,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
+use polyraft_core::crc;
 use polyraft_core::ids::{GroupId, LogIndex, Term};
 
 use crate::field_reader::{FieldReader, Malformed, len_u32};
@@ -140,8 +141,8 @@ fn are_runs_of(runs: &VecDeque<(LogIndex, Term)>, live: &Range<LogIndex>) -> boo
 
 /// Covers the group and everything but the checksum itself.
 fn meta_crc(group: GroupId, bytes: &[u8]) -> u32 {
-    let crc = crc32c::crc32c_append(crc32c::crc32c(&group.get().to_le_bytes()), &bytes[..1]);
-    crc32c::crc32c_append(crc, bytes.get(5..).unwrap_or_default())
+    let crc = crc::append(crc::of(&group.get().to_le_bytes()), &bytes[..1]);
+    crc::append(crc, bytes.get(5..).unwrap_or_default())
 }
 
 #[cfg(test)]

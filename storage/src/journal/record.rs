@@ -11,6 +11,7 @@
 
 use std::ops::Range;
 
+use polyraft_core::crc;
 use polyraft_core::ids::{GroupId, LogIndex, Term};
 use polyraft_core::ports::GroupAppend;
 use polyraft_core::prefetch;
@@ -81,7 +82,7 @@ pub(super) fn encode_record(
     out.extend_from_within(..header_bytes);
     let header_len = len_u32(header_bytes).to_le_bytes();
     out.extend_from_slice(&header_len);
-    out.extend_from_slice(&crc32c::crc32c(&header_len).to_le_bytes());
+    out.extend_from_slice(&crc::of(&header_len).to_le_bytes());
     blocks
 }
 
@@ -198,11 +199,11 @@ fn second_header(record: &[u8]) -> Option<&[u8]> {
     let (rest, footer) = record.split_last_chunk::<FOOTER_BYTES>()?;
     let (length, crc) = footer.split_first_chunk::<4>()?;
     let at = rest.len().checked_sub(u32::from_le_bytes(*length) as usize)?;
-    (crc == crc32c::crc32c(length).to_le_bytes()).then_some(&rest[at..])
+    (crc == crc::of(length).to_le_bytes()).then_some(&rest[at..])
 }
 
 fn header_crc(header: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(&header[..4]), &header[8..])
+    crc::append(crc::of(&header[..4]), &header[8..])
 }
 
 impl<'a> Frame<'a> {
@@ -243,7 +244,7 @@ impl<'a> Frame<'a> {
             Content::Checksum(crc) => crc,
         };
         let bytes = record.get(self.place.clone()).ok_or(Malformed("block beyond the record"))?;
-        if crc32c::crc32c(bytes) != crc {
+        if crc::of(bytes) != crc {
             return Err(Malformed("block checksum"));
         }
         let mut reader = FieldReader::new(bytes);

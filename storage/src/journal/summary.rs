@@ -5,6 +5,7 @@
 //! Promise: once it is stored, a start notices a hidden, stale or key-flipped meta row, and hidden first records.
 //! Not here: the journal's end (`redo`).
 
+use polyraft_core::crc;
 use polyraft_core::ids::GroupId;
 use polyraft_core::ports::StorageError;
 use polyraft_core::split_mix;
@@ -56,5 +57,5 @@ fn hash(key: &[u8], value: &[u8]) -> u64 {
     let row = group.and_then(|group| meta::sound_copies(group, value).next()).unwrap_or(value);
     let checksum = row.get(1..).and_then(|rest| rest.first_chunk::<4>());
     let checksum = checksum.map_or(0, |bytes| u32::from_le_bytes(*bytes));
-    split_mix::mix((u64::from(crc32c::crc32c(key)) << 32) | u64::from(checksum))
+    split_mix::mix((u64::from(crc::of(key)) << 32) | u64::from(checksum))
 }

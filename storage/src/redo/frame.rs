@@ -71,7 +71,7 @@ pub(crate) fn encode(
     header[16..24].copy_from_slice(&ordinal.to_le_bytes());
     header[24..28].copy_from_slice(&len(key).to_le_bytes());
     header[28..32].copy_from_slice(&len(value).to_le_bytes());
-    header[32..].copy_from_slice(&crc::append(0, value).to_le_bytes());
+    header[32..].copy_from_slice(&crc::of(value).to_le_bytes());
     let crc = header_crc(&header, key);
     header[4..8].copy_from_slice(&crc.to_le_bytes());
     out.clear();
@@ -140,7 +140,7 @@ impl Frame {
         if crc != header_crc(header, key) {
             return Err(Malformed("frame header"));
         }
-        let is_whole = value_crc == crc32c::crc32c(&value);
+        let is_whole = value_crc == crc::of(&value);
         Ok(Self { generation, ordinal, row: Row { key: key.into(), value }, is_whole })
     }
 }
@@ -159,8 +159,8 @@ fn gather(blocks: &[u8], len: usize) -> Vec<u8> {
 
 /// Over the header but for the checksum itself, and the key.
 fn header_crc(header: &[u8; HEADER_BYTES], key: &[u8]) -> u32 {
-    let crc = crc32c::crc32c_append(crc32c::crc32c(&header[..4]), &header[8..]);
-    crc32c::crc32c_append(crc, key)
+    let crc = crc::append(crc::of(&header[..4]), &header[8..]);
+    crc::append(crc, key)
 }
 
 #[cfg(test)]

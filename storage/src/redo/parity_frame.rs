@@ -61,7 +61,7 @@ pub(crate) fn encode(out: &mut Vec<Block>, id: FrameId, key: &[u8], value: &[u8]
         block[28..32].copy_from_slice(&len_u32(value.len()).to_le_bytes());
         block[32..36].copy_from_slice(&id.attempt.to_le_bytes());
         block[36..40].copy_from_slice(&len_u32(number).to_le_bytes());
-        let checksum = crc::append(0, &block[8..]);
+        let checksum = crc::of(&block[8..]);
         block[4..8].copy_from_slice(&checksum.to_le_bytes());
     }
 }
@@ -106,7 +106,7 @@ struct SoundBlock<'a> {
 impl<'a> SoundBlock<'a> {
     fn read(block: &'a [u8; BLOCK_BYTES]) -> Result<Self, Malformed> {
         let mut fields = FieldReader::new(block);
-        if fields.u32()? != VERSION || fields.u32()? != crc::append(0, &block[8..]) {
+        if fields.u32()? != VERSION || fields.u32()? != crc::of(&block[8..]) {
             return Err(Malformed("block checksum"));
         }
         let (generation, ordinal) = (fields.u64()?, fields.u64()?);

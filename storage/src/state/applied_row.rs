@@ -4,6 +4,7 @@
 
 use std::ops::Bound::Unbounded;
 
+use polyraft_core::crc;
 use polyraft_core::entry::Configuration;
 use polyraft_core::ids::{GroupId, LogIndex, Term};
 use polyraft_core::ports::StorageError;
@@ -236,8 +237,8 @@ fn decode_placement(
 
 /// Covers the group and everything but the checksum itself.
 fn crc(group: GroupId, row: &[u8]) -> u32 {
-    let crc = crc32c::crc32c_append(crc32c::crc32c(&group.get().to_be_bytes()), &row[..1]);
-    crc32c::crc32c_append(crc, row.get(5..).unwrap_or_default())
+    let crc = crc::append(crc::of(&group.get().to_be_bytes()), &row[..1]);
+    crc::append(crc, row.get(5..).unwrap_or_default())
 }
 
 #[cfg(test)]

@@ -454,7 +454,7 @@ fn group_end(group: GroupId) -> Option<BufferedKey> {
 }
 
 pub(super) fn value_crc(full_key: &[u8], value: &[u8]) -> u32 {
-    crc::append(crc::append(0, full_key), value)
+    crc::append(crc::of(full_key), value)
 }
 
 pub(crate) fn checked_value<'a>(full_key: &[u8], stored: &'a [u8]) -> Result<&'a [u8], Malformed> {

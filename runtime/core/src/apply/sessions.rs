@@ -17,6 +17,7 @@ use prost::Message;
 use smallvec::SmallVec;
 
 use crate::apply::rows::{self, Kind};
+use crate::crc;
 use crate::error::ProposeError;
 use crate::ids::{LogIndex, Term};
 use crate::limits::{NAMED_SESSIONS_MAX, SESSION_ANSWER_BYTES_MAX};
@@ -377,7 +378,7 @@ fn order_key(class: u8, index: u64, id: &[u8]) -> Vec<u8> {
 }
 
 fn crc(commands: &[&[u8]]) -> u32 {
-    commands.iter().fold(0, |crc, command| crc32c::crc32c_append(!crc, command))
+    commands.iter().fold(0, |crc, command| crc::append(!crc, command))
 }
 
 #[cfg(test)]

@@ -67,7 +67,7 @@ pub fn damage(group: GroupId, file: u64, what: impl std::fmt::Display) -> Storag
 /// A store may XOR the checksums on its disk with this value, so that no other group or file accepts their blocks. Checks take a checksum with
 /// or without it. Rows and pieces never have it: a backup may be restored as another group.
 pub fn mask(group: GroupId, file: u64) -> u32 {
-    crc::append(0, [group.get(), file].map(u64::to_be_bytes).as_flattened())
+    crc::of([group.get(), file].map(u64::to_be_bytes).as_flattened())
 }
 
 /// One block of a group's files.
@@ -192,7 +192,7 @@ pub struct FileEnd {
 impl FileEnd {
     /// Of a file without data.
     pub fn empty(file: u64) -> Self {
-        Self { stored: 0, crc: crc::append(0, &file.to_be_bytes()) }
+        Self { stored: 0, crc: crc::of(&file.to_be_bytes()) }
     }
 
     /// Bytes of data.

@@ -390,7 +390,7 @@ fn check_header(data: &[u8]) -> Result<(Codec, u64), BatchDecodeError> {
 
 /// CRC32C of a batch without the field that holds it.
 fn checksum(batch: &[u8]) -> u32 {
-    crc::append(crc::append(0, &batch[..CRC_OFFSET]), &batch[TIME_OFFSET..])
+    crc::append(crc::of(&batch[..CRC_OFFSET]), &batch[TIME_OFFSET..])
 }
 
 /// Bytes that `value` takes as a varint.

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use prost::Message as _;
 
+use crate::crc;
 use crate::entry::Configuration;
 use crate::ids::{LogIndex, NodeId, ReplicaId, Term};
 use crate::ports::{Chunk, Cut, KeyRange};
@@ -22,7 +23,7 @@ impl Chunk {
             cut: self.cut.map(cut_to_proto),
         };
         let mut bytes = chunk.encode_to_vec();
-        let crc = crc32c::crc32c(&bytes);
+        let crc = crc::of(&bytes);
         bytes.extend_from_slice(&crc.to_le_bytes());
         bytes.into()
     }
@@ -33,7 +34,7 @@ impl Chunk {
     /// The bytes are not what a correct peer sends.
     pub fn decode(mut bytes: Bytes) -> Result<Self, WireError> {
         let crc = bytes.split_off(bytes.len().saturating_sub(CRC_BYTES));
-        if crc[..] != crc32c::crc32c(&bytes).to_le_bytes() {
+        if crc[..] != crc::of(&bytes).to_le_bytes() {
             return Err(WireError::Checksum);
         }
         let raw = proto::CopyChunk::decode(bytes)?;

@@ -5,6 +5,8 @@
 
 use std::ops::Bound;
 
+use crc_fast::CrcAlgorithm::Crc32Iscsi;
+use crc_fast::Digest;
 use polyraft::ApplyError;
 
 use super::reader::Reader;
@@ -39,7 +41,9 @@ fn checksum(
 ) -> Result<(u32, Option<Vec<u8>>), ApplyError> {
     let (first, to) = KeyRange::all().rows().expect("all keys are a range");
     let from = if slice.from.is_empty() { &first[..] } else { &slice.from };
-    let (mut sum, mut rest, mut base_of) = (slice.hash, None, Vec::new());
+    // CRC-32C, which goes on from the inverse of its result.
+    let mut sum = Digest::new_with_init_state(Crc32Iscsi, (!slice.hash).into());
+    let (mut rest, mut base_of) = (None, Vec::new());
     reader.state.scan(Bound::Included(from), Bound::Excluded(&to), false, &mut |row, value| {
         let (prefix, revision) = rows::split_version_row(row);
         // Of the compacted versions only the newest is readable, and only if it is no deletion.
@@ -55,12 +59,12 @@ fn checksum(
             prefix.clone_into(&mut base_of);
         }
         if revision.main <= upto && !(is_compacted && (is_superseded || value.is_empty())) {
-            sum = crc32c::crc32c_append(sum, &(row.len() as u32).to_be_bytes());
-            sum = crc32c::crc32c_append(sum, row);
-            sum = crc32c::crc32c_append(sum, &(value.len() as u32).to_be_bytes());
-            sum = crc32c::crc32c_append(sum, value);
+            sum.update(&(row.len() as u32).to_be_bytes());
+            sum.update(row);
+            sum.update(&(value.len() as u32).to_be_bytes());
+            sum.update(value);
         }
         true
     })?;
-    Ok((sum, rest))
+    Ok((sum.finalize() as u32, rest))
 }

@@ -39,7 +39,7 @@ struct Offer<'a>(&'a watch::Sender<Option<Arc<Coordinator>>>);
 
 /// The partition of a group: the CRC-32C of its id, modulo 16. Stored groups depend on it.
 pub fn partition_of(group: &str) -> u32 {
-    crc32c::crc32c(group.as_bytes()) % PARTITIONS
+    crc_fast::crc32_iscsi(group.as_bytes()) % PARTITIONS
 }
 
 /// The same for an id that may be too long.

@@ -17,7 +17,10 @@ pub fn fingerprint(batch: &[u8]) -> Option<u32> {
     let last = records.iter().take(LENGTH_BYTES_MAX).position(|byte| *byte < 0x80)?;
     let zigzag = records[..=last].iter().rfold(0, |sum, byte| sum << 7 | usize::from(byte & 0x7f));
     let first = records.get(..RECORD_BYTES_MAX.min(last + 1 + zigzag / 2))?;
-    Some(crc32c::crc32c_append(crc32c::crc32c(&header.first_timestamp.to_be_bytes()), first))
+    let mut sum = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc32Iscsi);
+    sum.update(&header.first_timestamp.to_be_bytes());
+    sum.update(first);
+    Some(sum.finalize() as u32)
 }
 
 #[cfg(test)]

@@ -118,7 +118,7 @@ pub(super) fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> 
 
 /// The checksum that belongs into `batch`, which has a whole header.
 pub(super) fn checksum(batch: &[u8]) -> u32 {
-    crc32c::crc32c(&batch[ATTRIBUTES_AT..])
+    crc_fast::crc32_iscsi(&batch[ATTRIBUTES_AT..])
 }
 
 /// Renews the checksum of `batch` after a change.

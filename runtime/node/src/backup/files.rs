@@ -7,6 +7,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use polyraft_core::cluster::registry::{Registry, codec};
+use polyraft_core::crc;
 
 use super::{Backup, BackupError};
 
@@ -76,7 +77,7 @@ pub(super) fn open(path: &Path) -> Result<File, BackupError> {
 pub(super) fn read_registry(backup: &Backup) -> Result<Registry, BackupError> {
     let (path, mut bytes) = (backup.dir.join(REGISTRY_FILE), Vec::new());
     open(&path)?.read_to_end(&mut bytes).map_err(failed(&path))?;
-    if crc32c::crc32c(&bytes) != backup.manifest.registry_crc32c {
+    if crc::of(&bytes) != backup.manifest.registry_crc32c {
         return Err(damaged(&path, "it does not match its checksum"));
     }
     if bytes.is_empty() {

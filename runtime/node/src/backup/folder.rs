@@ -17,6 +17,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use polyraft_core::cluster::registry::Registry;
+use polyraft_core::crc;
 use rustix::fs::FlockOperation::{NonBlockingLockExclusive, Unlock};
 
 use super::files::{self, REGISTRY_FILE, failed, sync};
@@ -163,7 +164,7 @@ impl Unfinished {
                 fs::remove_file(&path).map_err(failed(&path))?;
             }
         }
-        manifest.registry_crc32c = crc32c::crc32c(&registry);
+        manifest.registry_crc32c = crc::of(&registry);
         files::write(&self.dir.join(REGISTRY_FILE), &registry)?;
         files::write(&self.dir.join(manifest::FILE), &manifest.encode())?;
         fs::remove_file(self.dir.join(PROGRESS_FILE)).map_err(failed(&self.dir))?;

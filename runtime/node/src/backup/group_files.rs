@@ -15,6 +15,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use polyraft_core::crc;
 use polyraft_core::maintenance::PART_BYTES_MAX;
 use polyraft_core::maintenance::frames::{self, Decoder};
 use polyraft_core::ports::files::{BLOCK_BYTES, FileEnd, file_of, piece_key, piece_of};
@@ -79,7 +80,7 @@ impl Writer {
         }
         let frame = frames::encode(chunk);
         self.saved.bytes += frame.len() as u64;
-        self.saved.crc32c = crc32c::crc32c_append(self.saved.crc32c, &frame);
+        self.saved.crc32c = crc::append(self.saved.crc32c, &frame);
         self.append(chunks_path(&self.dir, self.saved.group), &frame)
     }
 
@@ -168,7 +169,7 @@ impl Rows {
             let mut part = vec![0; self.left.min(PART_BYTES_MAX as u64) as usize];
             self.file.read_exact(&mut part).map_err(failed(path))?;
             self.left -= part.len() as u64;
-            self.crc = crc32c::crc32c_append(self.crc, &part);
+            self.crc = crc::append(self.crc, &part);
             if self.left == 0 && self.crc != *crc32c {
                 return Err(damaged(
                     path,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use polyraft_core::cluster::cluster_version::{NEWEST, WITH_MOMENTS};
+use polyraft_core::crc;
 use polyraft_core::maintenance::proto::Version;
 use polyraft_core::ports::files::FileEnd;
 use serde::{Deserialize, Serialize};
@@ -188,7 +189,7 @@ impl Manifest {
 
     /// Of the values, so that white space and line ends may change.
     fn crc32c(&self) -> u32 {
-        crc32c::crc32c(&serde_json::to_vec(self).expect("it is plain data"))
+        crc::of(&serde_json::to_vec(self).expect("it is plain data"))
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {

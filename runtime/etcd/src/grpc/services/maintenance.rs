@@ -84,7 +84,10 @@ impl Maintenance for MaintenanceService {
         let HashKvResponse { header, hash, .. } =
             hash_kv(&keyspace, HashKvRequest::default()).await?;
         // Never 0, which clients take for no answer.
-        Ok(Response::new(HashResponse { header, hash: crc32c::crc32c(&hash.to_be_bytes()).max(1) }))
+        Ok(Response::new(HashResponse {
+            header,
+            hash: crc_fast::crc32_iscsi(&hash.to_be_bytes()).max(1),
+        }))
     }
 
     async fn hash_kv(
