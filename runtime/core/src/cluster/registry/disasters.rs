@@ -192,7 +192,8 @@ impl Registry {
             self.adopt_groups(held);
             if let Some(known) = topics {
                 self.catch_up_topics(&known, revision);
-                adopted.into_iter().for_each(|group| self.adopt_partition(group));
+                let carried = known.carried();
+                adopted.into_iter().for_each(|group| self.adopt_partition(group, &carried));
             }
         }
         for group in lost.into_iter().filter(|group| *group != REGISTRY_GROUP) {

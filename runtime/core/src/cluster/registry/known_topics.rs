@@ -71,14 +71,19 @@ impl Registry {
     }
 
     /// Makes an adopted group a partition of its topic, if it has one. Partitions before it of which nothing is left are lost.
-    pub(super) fn adopt_partition(&mut self, group: GroupId) {
+    ///
+    /// A topic that is not `carried` keeps its epoch. By that, the recovery's next step sees that its settings are old.
+    pub(super) fn adopt_partition(&mut self, group: GroupId, carried: &BTreeSet<TopicId>) {
         let Some(record) = self.groups.get(&group).filter(|it| !it.is_removed) else { return };
         let Some(name) = PartitionName::parse(&record.name) else { return };
         let Some(mut topic) = self.topics.get(&name.topic).cloned() else { return };
         let nodes = record.replicas.values().map(|replica| replica.node).collect();
         self.replan = self.revision + 1;
         if name.index >= topic.partitions {
-            (topic.partitions, topic.epoch) = (name.index.saturating_add(1), self.replan);
+            topic.partitions = name.index.saturating_add(1);
+            if carried.contains(&topic.id) {
+                topic.epoch = self.replan;
+            }
             self.set_topic(topic.id, Some(topic));
         }
         self.change_group(group, |record| record.placement = Placement::Nodes(nodes));

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::cluster::balancer::{self, BalanceConfig, Balancer, GroupUsage, Usage};
+use crate::cluster::cluster_version::{WITH_BACKUPS, WITH_MACHINES};
 use crate::cluster::placement::{Assignment, Domain, NodeLabels, Spread};
 use crate::cluster::planner::{self, Measure};
 use crate::cluster::registry::feed::{Reader, Update};
@@ -306,26 +307,34 @@ fn a_warning_names_topic_and_partition() {
     assert!(warnings[0].ends_with("on a dead node: group orders/0"), "{warnings:?}");
 }
 
-/// Node 1 has partition 2 of a topic of which the registry's survivor knows one partition. Nobody has read more.
+/// Recovers without nodes 2 and 3. Node 1 has partition 2 of `topic`, which the registry does not know. Returns its group.
+fn recover_with_late_partition(
+    log: &mut Log,
+    topic: &Topic,
+    topics: Option<KnownTopics>,
+) -> GroupId {
+    let (group, replica) = (GroupId::new(FIRST_GROUP.get() + 99), ReplicaId::new(u32::MAX.into()));
+    let (name, members) = (topic.group_name(2), vec![Member { replica, node: node(1) }]);
+    let recovery = Recovery {
+        dead: [(node(2), 2), (node(3), 3)].into(),
+        survivors: [(node(1), ("host1:7400".into(), 1))].into(),
+        held: vec![StoredGroup { group, name, members, is_everywhere: true }],
+        topics,
+        ..Recovery::default()
+    };
+    log.apply(&Command::Recover(Box::new(recovery))).unwrap();
+    group
+}
+
+/// The registry's survivor knows one partition. Nobody has read more.
 #[test]
 fn a_partition_that_outlives_its_record_never_gets_a_second_group() {
-    use crate::cluster::cluster_version::{WITH_BACKUPS, WITH_MACHINES};
     for version in [WITH_BACKUPS, WITH_MACHINES] {
         let mut log = labelled(&["a"; 3]);
         log.apply(&Command::RaiseVersion { version, nodes: ids(&[1, 2, 3]) }).unwrap();
         let topic = create(&mut log, spec("t").voters(1), 3);
-        let (group, replica) =
-            (GroupId::new(FIRST_GROUP.get() + 99), ReplicaId::new(u32::MAX.into()));
-        let members = vec![Member { replica, node: node(1) }];
-        let name = topic.group_name(2);
-        let recovery = Recovery {
-            dead: [(node(2), 2), (node(3), 3)].into(),
-            survivors: [(node(1), ("host1:7400".into(), 1))].into(),
-            held: vec![StoredGroup { group, name, members, is_everywhere: true }],
-            topics: KnownTopics::of(log.registry()),
-            ..Recovery::default()
-        };
-        log.apply(&Command::Recover(Box::new(recovery))).unwrap();
+        let known = KnownTopics::of(log.registry());
+        let group = recover_with_late_partition(&mut log, &topic, known);
         let topic = log.registry().topic("t").unwrap();
         assert_eq!(log.registry().partition(topic, 2), Some(group));
         if version == WITH_MACHINES {
@@ -335,4 +344,16 @@ fn a_partition_that_outlives_its_record_never_gets_a_second_group() {
             assert_eq!(command(&log, &[grown], 1), Err(MetadataError::DuplicatePartition(2)));
         }
     }
+}
+
+#[test]
+fn a_topic_that_a_recovery_cannot_carry_grows_and_keeps_its_epoch() {
+    let mut log = labelled(&["a"; 3]);
+    log.apply(&Command::RaiseVersion { version: WITH_MACHINES, nodes: ids(&[1, 2, 3]) }).unwrap();
+    let before = create(&mut log, spec("t").voters(1), 3);
+    let mut known = KnownTopics::of(log.registry()).unwrap();
+    known.latest.clear();
+    recover_with_late_partition(&mut log, &before, Some(known));
+    let topic = log.registry().topic("t").unwrap();
+    assert_eq!((topic.partitions(), topic.epoch()), (3, before.epoch()));
 }
