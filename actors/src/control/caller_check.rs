@@ -31,11 +31,8 @@ pub(crate) fn judge(parts: &NodeParts) {
     let has_given_up = callers.heard().has_given_up.take();
     let older = knows_later.map(|by| NodeFence::OlderCopy { by });
     // Two sides may have recovered, each without the other. Both go on, and never mix.
-    let is_given_up = |node: &NodeId| {
-        let is_back = parts.cluster.map().nodes.get(node).is_some_and(|it| it.data != 0);
-        !is_back && parts.register.given_up().iter().any(|(dead, _)| dead == node)
-    };
-    let given_up = has_given_up.filter(|by| !is_given_up(by)).map(|by| NodeFence::GivenUp { by });
+    let has_given_up = has_given_up.filter(|by| !parts.given_up_nodes().contains(by));
+    let given_up = has_given_up.map(|by| NodeFence::GivenUp { by });
     if let Some(fence) = given_up.or(older).or_else(|| by_unknown(parts, callers)) {
         parts.fence_node(fence);
     }

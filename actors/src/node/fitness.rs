@@ -36,7 +36,9 @@ impl NodeParts {
         };
         let (fitness, peers) = (&self.directory.fitness, self.peers());
         let has_hung_actor = self.hung_actors().next().is_some();
+        let given_up = self.given_up_nodes();
         let mut conditions = fitness.conditions();
+        conditions.set_given_up(given_up);
         conditions.set_starts_no_replicas(has_hung_actor);
         conditions.set_commit_time(self.log_progress.usual_commit());
         conditions.set_still_commits(

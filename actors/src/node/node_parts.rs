@@ -254,6 +254,18 @@ impl NodeParts {
         peers.filter(|peer| *peer != self.node).collect()
     }
 
+    /// The nodes whose data a recovery has given up, and that have not joined again.
+    pub(crate) fn given_up_nodes(&self) -> BTreeSet<NodeId> {
+        let map = self.cluster.map();
+        let is_back = |node: &NodeId| map.nodes.get(node).is_some_and(|it| it.data != 0);
+        self.register
+            .given_up()
+            .into_iter()
+            .map(|(node, _)| node)
+            .filter(|it| !is_back(it))
+            .collect()
+    }
+
     /// Connects this node with exactly these, itself left out.
     pub fn set_peers(&self, peers: Vec<PeerAddress>) {
         self.connect(peers, true);

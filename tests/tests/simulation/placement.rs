@@ -301,7 +301,7 @@ fn a_recovery_at_an_earlier_cluster_version_keeps_the_settings_that_a_survivor_h
 }
 
 #[test]
-fn two_survivors_of_five_take_writes_after_a_recovery() {
+fn two_survivors_of_five_take_writes_and_are_a_majority_after_a_recovery() {
     simulate(async {
         let mut cluster = start("aaaaa").await;
         let topic = cluster.node(5).api.create_topic(spec("t").voters(5)).await.unwrap();
@@ -310,11 +310,21 @@ fn two_survivors_of_five_take_writes_after_a_recovery() {
             cluster.crash_node(id).await;
         }
         tokio::time::sleep(DEADLINE).await;
+        let has_majority =
+            |cluster: &MemoryCluster, id| cluster.node(id).api.fitness().expiry_time_ms().is_some();
+        assert!(!has_majority(&cluster, 5));
         let survivor = &cluster.node(5).api;
         let plan = survivor.plan_recovery((1..=3).map(NodeId::new), []).await.unwrap();
         survivor.recover(&plan).await.unwrap();
         tokio::time::sleep(DEADLINE).await;
         survivor.partition(&topic, 0).unwrap().propose(command(1)).await.unwrap();
+        assert!(has_majority(&cluster, 4) && has_majority(&cluster, 5));
+        let remains = cluster.crash_node(4).await;
+        tokio::time::sleep(DEADLINE).await;
+        assert!(!has_majority(&cluster, 5));
+        cluster.restart(4, remains);
+        tokio::time::sleep(DEADLINE).await;
+        assert!(has_majority(&cluster, 4) && has_majority(&cluster, 5));
         cluster.stop().await;
     });
 }

@@ -103,6 +103,7 @@ pub struct Conditions {
     node: NodeId,
     own: NodeCondition,
     peers: BTreeMap<NodeId, Peer>,
+    given_up: BTreeSet<NodeId>,
     links: LinkHistory,
     /// By kind, while that has [`Obstacle::FailingDuty`].
     duty_failed_at: BTreeMap<String, Moment>,
@@ -198,6 +199,11 @@ impl Conditions {
     pub fn note_failing_duty(&mut self, kind: &str) {
         self.duty_failed_at.insert(kind.to_owned(), self.now);
         self.set_obstacle(kind, Obstacle::FailingDuty, true);
+    }
+
+    /// Names the nodes whose data a recovery has given up. While they are silent, a majority of the others is a majority of the nodes.
+    pub fn set_given_up(&mut self, nodes: BTreeSet<NodeId>) {
+        self.given_up = nodes;
     }
 
     /// For this node's next heartbeats.
@@ -301,7 +307,9 @@ impl Conditions {
             peer.is_heard = peer.echo.is_some_and(|echo| now.since(echo.sent) < limit);
         }
         let heard = self.peers.values().filter(|peer| peer.is_heard).count();
-        let is_cut_off = 2 * (heard + 1) <= peers.len() + 1;
+        let unheard =
+            self.peers.iter().filter(|(node, it)| !it.is_heard && !self.given_up.contains(node));
+        let is_cut_off = unheard.count() > heard;
         // Nodes that are cut off together may still be a group's quorum.
         let is_missing = |peer: &Peer| {
             !peer.is_heard || !is_cut_off && peer.said.as_ref().is_some_and(|said| said.is_cut_off)
