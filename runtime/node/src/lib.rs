@@ -183,7 +183,7 @@ pub use polyraft_transport::{
 };
 #[doc(inline)]
 pub use tls::certificates;
-pub use topic_handle::{TopicError, TopicHandle};
+pub use topic_handle::{Rounds, TopicError, TopicHandle};
 
 /// The examples of the documents compile too.
 #[cfg(doctest)]

@@ -10,6 +10,8 @@
 mod duties;
 mod versions;
 
+pub use duties::Rounds;
+
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -14,8 +14,8 @@ use polyraft::backup::{self, BackupOptions, RestoreOptions};
 use polyraft::typed::{self, CallError, Format, Json, Machine, Typed};
 use polyraft::{
     ApplyContext, ApplyError, GroupSpec, Health, Impairment, KEY_PARTITIONS_SETTING, MetadataError,
-    NoMachine, Node, NodeId, Obstacle, ReplicaError, Role, State, StateMachine, TopicConfig,
-    TopicError, TopicHandle, TopicSpec,
+    NoMachine, Node, NodeId, Obstacle, ReplicaError, Role, Rounds, State, StateMachine,
+    TopicConfig, TopicError, TopicHandle, TopicSpec,
 };
 use polyraft_tests::harness::memory_node::{
     MemoryCluster, MemoryOptions, Threads, settings, simulate, wait_until,
@@ -388,6 +388,44 @@ fn a_duty_that_keeps_timing_out_is_reported() {
         };
         tokio::time::timeout(5 * DEADLINE, topics[0].lead(duty)).await.unwrap_err();
         assert_eq!(nodes[1].fitness().obstacles("stock"), [FAILING_ON_1]);
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_round_that_hangs_is_reported_after_a_minute_and_moves() {
+    simulate(async {
+        let (cluster, nodes) = start().await;
+        let topics = ensure_everywhere(&nodes, stock(1).pin(0, [1, 2, 3].map(NodeId::new))).await;
+        sleep(DEADLINE).await;
+        let (rounds, done) = (Rounds::every(Duration::from_secs(1)), Cell::new(0));
+        let hanging = topics[0].lead_in_rounds(rounds, |_, _| pending());
+        let working = topics[1].lead_in_rounds(rounds, async |_, _| {
+            done.set(done.get() + 1);
+            Ok(())
+        });
+        let both = async { tokio::join!(hanging, working) };
+        tokio::time::timeout(Duration::from_secs(70), both).await.unwrap_err();
+        assert_eq!(nodes[2].fitness().obstacles("stock"), [FAILING_ON_1]);
+        assert!((5..=10).contains(&done.get()), "{done:?}");
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn slow_failures_between_sound_rounds_move_nothing() {
+    simulate(async {
+        let (cluster, nodes) = start().await;
+        let topics = ensure_everywhere(&nodes, stock(1).pin(0, [1, 2, 3].map(NodeId::new))).await;
+        sleep(DEADLINE).await;
+        let rounds = Rounds::every(Duration::from_secs(1)).within(Duration::from_secs(90));
+        let calls = Cell::new(0);
+        let duties = topics[0].lead_in_rounds(rounds, async |_, _| {
+            sleep(Duration::from_secs(40)).await;
+            if calls.replace(calls.get() + 1) % 2 == 0 { Err("timed out".into()) } else { Ok(()) }
+        });
+        tokio::time::timeout(Duration::from_secs(500), duties).await.unwrap_err();
+        assert_eq!((calls.get(), nodes[1].fitness().obstacles("stock")), (12, vec![]));
         cluster.stop().await;
     });
 }

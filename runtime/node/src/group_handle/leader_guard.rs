@@ -32,7 +32,7 @@ impl GroupHandle {
     /// Dropping the future is safe.
     ///
     /// # Examples
-    /// Run this on every node. For the partitions of a topic, see [`TopicHandle::lead`](crate::TopicHandle::lead).
+    /// Run this on every node. For the partitions of a topic, see [`TopicHandle::lead_in_rounds`](crate::TopicHandle::lead_in_rounds).
     ///
     /// ```
     /// # async fn run(group: polyraft::GroupHandle) {

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::ops::Range;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
@@ -21,7 +21,7 @@ use polyraft_core::error::{panic_text, with_causes};
 use polyraft_core::ids::{GroupId, Term};
 use polyraft_core::status::{GroupEvent, GroupStatus, Role};
 use tokio::sync::broadcast::error::RecvError;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::TopicHandle;
 use crate::group_handle::GroupHandle;
@@ -35,13 +35,47 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// A duty that has failed this many times in a row, and for this long, is passed to another voter.
 const FAILURES_MAX: u32 = 5;
 const FAILING_MAX: Duration = Duration::from_secs(30);
+/// Of a duty in rounds: one that succeeds ends the row, so fewer failures tell as much.
+const FAILED_ROUNDS_MAX: u32 = 2;
 /// A call that has run this long has worked, and its error begins a new row. A shorter one may have waited for a time-out.
 const SOUND_RUN: Duration = Duration::from_secs(300);
 /// If the leadership comes back within this time after that, the failures alone suffice. One that is back sooner has failed everywhere.
 const RETURN_AFTER: Range<Duration> = Duration::from_secs(20)..Duration::from_secs(600);
 
-/// When the duty of each partition was last passed to another voter.
-type PassedAt = Mutex<BTreeMap<u32, Instant>>;
+/// How often [`TopicHandle::lead_in_rounds`] calls a duty, and how long one call may take.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Rounds {
+    pause: Duration,
+    limit: Duration,
+}
+
+impl Rounds {
+    /// The next round begins this long after one has succeeded. A round may take 30 s.
+    pub const fn every(pause: Duration) -> Self {
+        Self { pause, limit: Duration::from_secs(30) }
+    }
+
+    /// A round that takes longer is dropped, and counts as failed.
+    #[must_use]
+    pub const fn within(self, limit: Duration) -> Self {
+        Self { limit, ..self }
+    }
+}
+
+/// What all terms of one call of `lead` share.
+struct Duty<D> {
+    call: D,
+    /// `None` for a duty that lasts until it is done.
+    rounds: Option<Rounds>,
+    /// When that of each partition was last passed to another voter.
+    passed: Mutex<BTreeMap<u32, Instant>>,
+}
+
+impl<D> Duty<D> {
+    fn passed(&self) -> MutexGuard<'_, BTreeMap<u32, Instant>> {
+        self.passed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
 
 /// One term in which this node leads a partition.
 struct Led {
@@ -51,14 +85,14 @@ struct Led {
 }
 
 impl TopicHandle {
-    /// Runs `duty` for each partition while this node leads it, until the node stops. Call it on every node.
+    /// Calls `duty` again and again for each partition while this node leads it, until the node stops. Call it on every node.
     ///
-    /// `duty` gets the partition's [guard](LeaderGuard) and index, and is dropped when the leadership ends. After an error or a panic, which is
-    /// logged, it is called again in 0.1 to 5 s. After `Ok` it is not called before the next term. Added and restored partitions
+    /// `duty` gets the partition's [guard](LeaderGuard) and index, does one round of its work, and is dropped when the leadership ends. After
+    /// an error, a panic or [the limit](Rounds::within), which is logged, it is called again in 0.1 to 5 s. Added and restored partitions
     /// are included. A topic of this name that does not fit the handle gets no duties.
     ///
-    /// After five errors in a row and 30 s, the node reports [`Obstacle::FailingDuty`] to all nodes, and the
-    /// next voter in sync gets the leadership. If the balancer brings it back, five errors suffice. A call that has run for 5 minutes begins a new row.
+    /// After two failed rounds in a row, and 30 s since the first of them began, the node reports [`Obstacle::FailingDuty`] to all nodes, and the
+    /// next voter in sync gets the leadership. If the balancer brings it back, five errors suffice.
     ///
     /// All duties run within this future, so they may borrow, and must not block.
     ///
@@ -68,11 +102,35 @@ impl TopicHandle {
     /// # Examples
     /// ```
     /// # async fn run(jobs: polyraft::TopicHandle) {
+    /// let rounds = polyraft::Rounds::every(std::time::Duration::from_secs(60));
+    /// jobs.lead_in_rounds(rounds, |leader, _index| async move {
+    ///     leader.group().propose("expire old jobs").await?;
+    ///     Ok(())
+    /// })
+    /// .await;
+    /// # }
+    /// ```
+    pub async fn lead_in_rounds<F>(&self, rounds: Rounds, duty: impl Fn(LeaderGuard, u32) -> F)
+    where
+        F: Future<Output = Result<(), Box<dyn Error + Send + Sync>>>,
+    {
+        self.serve(Duty { call: duty, rounds: Some(rounds), passed: Mutex::default() }).await;
+    }
+
+    /// As [`Self::lead_in_rounds`], for a duty that may wait for work, or runs once in each term. After `Ok` it is not called before the next term.
+    ///
+    /// **A call has no time limit, so one that hangs looks like one that waits.** Give its steps time-outs, or prefer rounds.
+    /// It counts as failing after five errors in a row and 30 s. A call that has run for 5 minutes begins a new row.
+    ///
+    /// # Cancellation
+    /// Dropping the future drops all duties.
+    ///
+    /// # Examples
+    /// ```
+    /// # async fn run(jobs: polyraft::TopicHandle) {
     /// jobs.lead(|leader, _index| async move {
-    ///     loop {
-    ///         leader.group().propose("expire old jobs").await?;
-    ///         tokio::time::sleep(std::time::Duration::from_secs(60)).await;
-    ///     }
+    ///     leader.group().propose("release the jobs of earlier leaders").await?;
+    ///     Ok(())
     /// })
     /// .await;
     /// # }
@@ -81,10 +139,16 @@ impl TopicHandle {
     where
         F: Future<Output = Result<(), Box<dyn Error + Send + Sync>>>,
     {
+        self.serve(Duty { call: duty, rounds: None, passed: Mutex::default() }).await;
+    }
+
+    async fn serve<F>(&self, duty: Duty<impl Fn(LeaderGuard, u32) -> F>)
+    where
+        F: Future<Output = Result<(), Box<dyn Error + Send + Sync>>>,
+    {
         let mut events = self.node.subscribe();
         let mut poll = interval(TOPIC_POLL);
         poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let passed = PassedAt::default();
         let mut running = FuturesUnordered::new();
         let mut begun = BTreeSet::<(GroupId, Term)>::new();
         let mut topic = None;
@@ -109,7 +173,7 @@ impl TopicHandle {
             };
             for led in candidates.iter().filter_map(|group| self.led(topic?, group)) {
                 if begun.insert((led.group.id(), led.status.term)) {
-                    running.push(self.serve_term(led, &passed, &duty));
+                    running.push(self.serve_term(led, &duty));
                 }
             }
         }
@@ -136,62 +200,81 @@ impl TopicHandle {
     async fn serve_term<F>(
         &self,
         led: Led,
-        passed: &PassedAt,
-        duty: &impl Fn(LeaderGuard, u32) -> F,
+        duty: &Duty<impl Fn(LeaderGuard, u32) -> F>,
     ) -> (GroupId, Term)
     where
         F: Future<Output = Result<(), Box<dyn Error + Send + Sync>>>,
     {
         let Led { index, group, status } = led;
         if let Some(leader) = group.lead_in(&status).await {
-            leader.run(self.repeat(&group, index, passed, || duty(leader.clone(), index))).await;
+            let work = async {
+                self.until_success(&leader, index, duty).await;
+                while let Some(rounds) = duty.rounds {
+                    sleep(rounds.pause).await;
+                    self.until_success(&leader, index, duty).await;
+                }
+            };
+            leader.run(work).await;
             leader.ended().await;
         }
         (group.id(), status.term)
     }
 
-    /// Calls `duty` until it succeeds.
-    async fn repeat<F>(
+    /// Repeats `duty` after each failure, and passes it on if those last.
+    async fn until_success<F>(
         &self,
-        group: &GroupHandle,
+        leader: &LeaderGuard,
         index: u32,
-        passed: &PassedAt,
-        duty: impl Fn() -> F,
+        duty: &Duty<impl Fn(LeaderGuard, u32) -> F>,
     ) where
         F: Future<Output = Result<(), Box<dyn Error + Send + Sync>>>,
     {
-        let passed = || passed.lock().unwrap_or_else(PoisonError::into_inner);
+        let has_rounds = duty.rounds.is_some();
         let mut pause = RETRY_PAUSE_MIN;
         let (mut failures, mut failing_since) = (0, Instant::now());
         loop {
             let began = Instant::now();
-            let error = match AssertUnwindSafe(async { duty().await }).catch_unwind().await {
-                Ok(Ok(())) => return,
-                Ok(Err(error)) => with_causes(&*error),
-                Err(panic) => {
-                    let text = format!("panicked: {}", panic_text(&*panic));
-                    self.node.duty_panic().get_or_init(|| text.clone());
-                    text
-                }
-            };
+            let call = async { (duty.call)(leader.clone(), index).await };
+            let Err(error) = self.attempt(call, duty.rounds).await else { return };
             if began.elapsed() > RETRY_PAUSE_MAX {
                 pause = RETRY_PAUSE_MIN;
             }
             tracing::warn!(topic = %self.name, index, error, ?pause, "a leader's duty has failed, and is repeated");
-            if failures == 0 || began.elapsed() >= SOUND_RUN {
-                (failures, failing_since) = (0, Instant::now());
+            if failures == 0 || !has_rounds && began.elapsed() >= SOUND_RUN {
+                // Without rounds, the call may have worked until now.
+                (failures, failing_since) = (0, if has_rounds { began } else { Instant::now() });
             }
             failures += 1;
-            let is_back = passed()
-                .get(&index)
-                .is_some_and(|at| RETURN_AFTER.contains(&failing_since.duration_since(*at)));
-            if failures >= FAILURES_MAX && (is_back || failing_since.elapsed() >= FAILING_MAX) {
-                passed().insert(index, Instant::now());
-                self.pass_on(group, index).await;
+            let passed_at = duty.passed().get(&index).copied();
+            let is_back = passed_at
+                .is_some_and(|at| RETURN_AFTER.contains(&failing_since.duration_since(at)));
+            let enough = if has_rounds { FAILED_ROUNDS_MAX } else { FAILURES_MAX };
+            let has_lasted = failures >= enough && failing_since.elapsed() >= FAILING_MAX;
+            if has_lasted || is_back && failures >= FAILURES_MAX {
+                duty.passed().insert(index, Instant::now());
+                self.pass_on(leader.group(), index).await;
                 failures = 0;
             }
             sleep(pause).await;
             pause = RETRY_PAUSE_MAX.min(2 * pause);
+        }
+    }
+
+    /// One call of a duty. The error is for the log.
+    async fn attempt(
+        &self,
+        call: impl Future<Output = Result<(), Box<dyn Error + Send + Sync>>>,
+        rounds: Option<Rounds>,
+    ) -> Result<(), String> {
+        let limit = rounds.map_or(Duration::MAX, |it| it.limit);
+        match timeout(limit, AssertUnwindSafe(call).catch_unwind()).await {
+            Ok(Ok(outcome)) => outcome.map_err(|error| with_causes(&*error)),
+            Ok(Err(panic)) => {
+                let text = format!("panicked: {}", panic_text(&*panic));
+                self.node.duty_panic().get_or_init(|| text.clone());
+                Err(text)
+            }
+            Err(_) => Err(format!("a round has not ended within {limit:?}")),
         }
     }
 
