@@ -74,7 +74,7 @@ pub(crate) async fn answer(parts: &NodeParts, at: &Position) -> Option<Bytes> {
 }
 
 /// Brings this node's view as far as a peer's. Returns whether the peer has answered.
-async fn follow(parts: &NodeParts, peer: NodeId) -> bool {
+pub(crate) async fn follow(parts: &NodeParts, peer: NodeId) -> bool {
     let view = parts.registry_view();
     let is_informed = parts.directory.beats.uptime(peer) >= INFORMED_AFTER;
     let mut reader = Reader::new(view.newest().map_or(0, |known| known.revision()));

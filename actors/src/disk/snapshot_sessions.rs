@@ -11,10 +11,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use polyraft_core::cluster::registry::REGISTRY_GROUP;
 use polyraft_core::ids::GroupId;
 use polyraft_core::mutation::Mutation;
 use polyraft_core::ports::files::FileEnds;
-use polyraft_core::ports::{Chunk, StateFlush, StateSnapshots, StorageError};
+use polyraft_core::ports::{Chunk, Jump, StateFlush, StateSnapshots, StorageError};
 use polyraft_core::snapshot::sender::{PassState, SnapshotSender};
 use polyraft_core::time::Moment;
 
@@ -112,6 +113,7 @@ impl SnapshotSessions {
         store: &dyn StateSnapshots,
     ) -> ReadChunk {
         if let Some(files) = first {
+            check_unmarked(group, store)?;
             let sender = SnapshotSender::to(files);
             self.given.insert(snapshot, Given { group, sender, asked: now, is_of_backup: false });
         }
@@ -195,6 +197,15 @@ impl SnapshotSessions {
         let unwanted = store.leftovers().into_iter().find(|group| !is_wanted(*group));
         unwanted.map_or(Ok(false), |group| store.clear(group).map(|_| true))
     }
+}
+
+/// A recovered registry applies its mark before any peer gets it: an earlier release would drop the topics in it.
+fn check_unmarked(group: GroupId, store: &dyn StateSnapshots) -> Result<(), StorageError> {
+    if group == REGISTRY_GROUP && store.value_of(group, &Jump::mark_key())?.is_some() {
+        let source = "the registry has only just been recovered".into();
+        return Err(StorageError::Io { doing: "reading a snapshot", source });
+    }
+    Ok(())
 }
 
 /// A state that is being deleted, or flushed in parts, may lack files without being damaged.

@@ -415,6 +415,9 @@ pub struct Recover {
     /// of its machine, which its log may lack
     #[prost(uint32, tag = "5")]
     pub required_version: u32,
+    /// unless 0: the node adds to `command` the topics of a registry of at least this revision
+    #[prost(uint64, tag = "6")]
+    pub known_revision: u64,
 }
 /// The row `00 72` of a state that was restored or recovered, until the next entry is applied.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -607,6 +607,9 @@ pub struct Counts {
     /// of the hashes of all other rows, from cluster version 11 on
     #[prost(fixed64, optional, tag = "9")]
     pub sum: ::core::option::Option<u64>,
+    /// when the registry itself was last recovered, from cluster version 14 on
+    #[prost(uint64, tag = "10")]
+    pub recovered_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Node {
@@ -1162,9 +1165,12 @@ pub struct Recover {
     /// likewise: the replicas that the survivors have
     #[prost(message, repeated, tag = "4")]
     pub held: ::prost::alloc::vec::Vec<StoredGroup>,
-    /// likewise, from cluster version 14 on
+    /// likewise; only in the mark of a recovered state, which no other replica gets
     #[prost(message, optional, tag = "5")]
     pub topics: ::core::option::Option<KnownTopics>,
+    /// likewise: when it is recovered
+    #[prost(uint64, tag = "6")]
+    pub time_ms: u64,
 }
 /// The topics of the newest registry that a survivor has read.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1174,7 +1180,7 @@ pub struct KnownTopics {
     /// of all
     #[prost(bytes = "bytes", repeated, tag = "2")]
     pub ids: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    /// those that were changed last
+    /// those whose changes the survivor may lack
     #[prost(message, repeated, tag = "3")]
     pub latest: ::prost::alloc::vec::Vec<Topic>,
 }

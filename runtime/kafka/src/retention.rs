@@ -1,7 +1,7 @@
 //! Retention: one sweep per node finds the partitions with a segment to remove, and their leaders propose that.
 //!
 //! Promise: it reads only the tails, so idle partitions stay idle. A partition without a quorum delays no other.
-//! It removes nothing for ten minutes after a recovery of the registry.
+//! It removes nothing for ten minutes after a recovery of the registry, unless a disk is full.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -22,8 +22,6 @@ const INTERVALS_MAX: usize = 5;
 const REGISTRY_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Proposals at once. The others wait for the next sweep.
 const TRIMS_MAX: usize = 1_024;
-/// A recovered registry may have a shorter retention, until the recovery or an operator repeats the later one.
-const RECOVERY_WAIT: Duration = Duration::from_secs(600);
 
 pub struct Retention {
     cluster: Arc<Cluster>,
@@ -32,24 +30,8 @@ pub struct Retention {
     trimming: HashSet<GroupId>,
     /// The partitions with a segment to remove: its base offset, and since when.
     due: HashMap<GroupId, (i64, Instant)>,
-    recovery: RecoveryWait,
-}
-
-/// The registry has no time of its recovery, so the wait begins when this node sees that, and again after a restart.
-#[derive(Default)]
-struct RecoveryWait {
-    seen: u64,
-    until: Option<Instant>,
-}
-
-impl RecoveryWait {
-    fn is_on(&mut self, recoveries: u64) -> bool {
-        if recoveries > self.seen {
-            tracing::info!("the registry was recovered, so retention waits for {RECOVERY_WAIT:?}");
-            *self = Self { seen: recoveries, until: Some(Instant::now() + RECOVERY_WAIT) };
-        }
-        self.until.is_some_and(|until| Instant::now() < until)
-    }
+    /// Whether the last removals have waited for a recovery's ten minutes.
+    is_waiting: bool,
 }
 
 impl Retention {
@@ -60,7 +42,7 @@ impl Retention {
             trims: JoinSet::new(),
             trimming: HashSet::new(),
             due: HashMap::new(),
-            recovery: RecoveryWait::default(),
+            is_waiting: false,
         }
     }
 
@@ -75,7 +57,7 @@ impl Retention {
             let led = self.sweep(tails);
             if !led.is_empty()
                 && let Some(registry) = self.current_settings().await
-                && !self.recovery.is_on(registry.recoveries())
+                && !self.waits_after_recovery(&registry)
             {
                 led.into_iter().for_each(|(group, tail)| self.propose(&registry, group, &tail));
             }
@@ -88,14 +70,12 @@ impl Retention {
         let (node, earlier) = (&self.cluster.node, std::mem::take(&mut self.due));
         let (registry, mut trims, mut bytes, mut led) =
             (node.metadata(), HashMap::new(), 0, Vec::new());
-        let is_waiting = self.recovery.is_on(registry.recoveries());
         for tail in tails {
             let summary = tail.summary();
             bytes += summary.bytes;
             let trim =
                 trims.entry(tail.topic).or_insert_with(|| trim_of(&self.cluster, &registry, &tail));
-            let Some(oldest) = trim.filter(|_| !is_waiting).and_then(|trim| summary.due(&trim))
-            else {
+            let Some(oldest) = trim.and_then(|trim| summary.due(&trim)) else {
                 continue;
             };
             let known = earlier.get(&tail.group).filter(|(base, _)| *base == oldest.base);
@@ -116,6 +96,17 @@ impl Retention {
         let old_copy =
             || (!self.cluster.full_nodes().is_empty()).then(|| self.cluster.node.metadata());
         read.ok().and_then(Result::ok).or_else(old_copy)
+    }
+
+    /// A recovered registry may lack a longer retention too, until an operator repeats it.
+    fn waits_after_recovery(&mut self, registry: &Registry) -> bool {
+        let waits = registry.is_just_recovered(self.cluster.node.fitness().time_ms())
+            && self.cluster.full_nodes().is_empty();
+        if waits && !self.is_waiting {
+            tracing::info!("retention waits until ten minutes after the registry's recovery");
+        }
+        self.is_waiting = waits;
+        waits
     }
 
     fn propose(&mut self, registry: &Registry, group: GroupHandle, tail: &Tail) {
@@ -139,22 +130,4 @@ impl Retention {
 
 fn trim_of(cluster: &Cluster, registry: &Registry, tail: &Tail) -> Option<Trim> {
     Some(Trim::of(&TopicSettings::of(registry.topic_by_id(tail.topic)?), cluster.expiry_ms()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn each_recovery_begins_a_wait_that_ends() {
-        let mut wait = RecoveryWait::default();
-        assert!(!wait.is_on(0));
-        for recoveries in [1, 2] {
-            assert!(wait.is_on(recoveries));
-            sleep(RECOVERY_WAIT / 2).await;
-            assert!(wait.is_on(recoveries - 1), "an older copy does not end it");
-            sleep(RECOVERY_WAIT / 2).await;
-            assert!(!wait.is_on(recoveries));
-        }
-    }
 }

@@ -14,7 +14,6 @@
 mod applying;
 mod facts;
 mod replacing;
-mod topics;
 mod verdicts;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,9 +46,6 @@ pub struct RecoveryPlan {
     /// records it again.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub required_versions: BTreeMap<u64, u32>,
-    /// By topic id, the settings that a recovered registry gets back by changes of their own.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    topic_settings: BTreeMap<String, topics::KnownSettings>,
 }
 
 /// What a recovery does with one group.
@@ -124,7 +120,7 @@ impl Node {
     ///
     /// # Errors
     /// A dead node is connected or unknown; a node that may have a replica is neither dead nor answers; no group needs it.
-    /// A survivor cannot be read to its end.
+    /// A survivor cannot be read to its end. That of the registry runs release 0.1.2, and lacks changes of topics.
     ///
     /// # Cancellation
     /// Dropping the future is safe.

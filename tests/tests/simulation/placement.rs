@@ -1,10 +1,14 @@
 //! Goal: placement and metadata work in large, full and partly lost clusters. Method: scripted runs in virtual time.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use polyraft::recovery::RecoveryPlan;
-use polyraft::{Change, MetadataError, NodeId, Placement, ProposeError, REGISTRY_GROUP, TopicSpec};
+use bytes::Bytes;
+use polyraft::{
+    Change, MetadataError, NodeId, Placement, ProposeError, REGISTRY_GROUP, Topic, TopicSpec,
+};
 use polyraft_core::cluster::cluster_version::WITH_MOMENTS;
+use polyraft_core::wire::heartbeat_wire::{HeartbeatFrame, is_heartbeat_frame};
 use polyraft_tests::harness::ledger::command;
 use polyraft_tests::harness::memory_node::{
     MemoryCluster, MemoryOptions, NodeRemains, Threads, settings, simulate, wait_until,
@@ -15,14 +19,14 @@ const DEADLINE: Duration = Duration::from_secs(90);
 
 /// A node in each of these zones, one letter each, and a settled registry.
 async fn start(zones: &str) -> MemoryCluster {
-    start_held(zones, None).await
+    start_with(zones, |_| ()).await
 }
 
-/// The same, with the cluster version held at `version`.
-async fn start_held(zones: &str, version: Option<u32>) -> MemoryCluster {
+/// The same, with other options.
+async fn start_with(zones: &str, change: impl FnOnce(&mut MemoryOptions)) -> MemoryCluster {
     let mut options = MemoryOptions::new(Threads::One, 1);
     options.settings = settings(Duration::from_millis(100), 2, 10);
-    options.settings.hold_version = version;
+    change(&mut options);
     options.settings.balance.interval = Duration::from_secs(1);
     let mut cluster = MemoryCluster::start(0, options);
     cluster.list(zones.len() as u64);
@@ -253,49 +257,78 @@ fn a_recovery_keeps_the_changes_of_topics_that_any_survivor_has_read() {
     });
 }
 
-/// Node 5 has read the changes. The recovery is interrupted once its copy is replaced.
+/// Nodes 1 to 3 are lost at an earlier cluster version. Only node 5 has read the settings of 80 topics, 1.3 MB in all, and no replica that is left has them.
+async fn lose_settings(options: impl FnOnce(&mut MemoryOptions)) -> MemoryCluster {
+    let mut cluster = start_with("aaaaa", |it| {
+        it.settings.hold_version = Some(WITH_MOMENTS);
+        options(it);
+    })
+    .await;
+    let (node, pins) = (cluster.node(3).api.clone(), [3, 4, 5].map(NodeId::new));
+    let specs = (0..80).map(|number| spec(&format!("t{number}")).pin(0, pins));
+    let topics = node.create_topics(Vec::from_iter(specs)).await.expect("all nodes run");
+    tokio::time::sleep(DEADLINE).await;
+    let [fourth, fifth] = [cluster.crash_node(4).await, cluster.crash_node(5).await];
+    for topic in topics {
+        let mut config = topic.config().clone();
+        config.settings.insert("retention".into(), "for ever".into());
+        (config.min_in_sync, config.metadata) = (Some(3), vec![7; 16_000].into());
+        node.alter_topic(topic.id(), topic.epoch(), config).await.expect("a quorum runs");
+    }
+    drop(node);
+    for id in 1..=2 {
+        cluster.crash_node(id).await;
+    }
+    tokio::time::sleep(DEADLINE).await;
+    cluster.restart(5, fifth);
+    tokio::time::sleep(DEADLINE).await;
+    cluster.crash_node(3).await;
+    cluster.restart(4, fourth);
+    tokio::time::sleep(DEADLINE).await;
+    cluster
+}
+
 #[test]
-fn a_recovery_at_an_earlier_cluster_version_keeps_the_settings_that_a_survivor_has_read() {
+fn a_recovered_registry_never_shows_older_settings_than_a_survivor_has_read() {
     simulate(async {
-        let mut cluster = start_held("aaaaa", Some(WITH_MOMENTS)).await;
-        let (node, pins) = (cluster.node(3).api.clone(), [3, 4, 5].map(NodeId::new));
-        let create = |name| node.create_topic(spec(name).pin(0, pins));
-        let topics = [create("a").await.unwrap(), create("b").await.unwrap()];
-        tokio::time::sleep(DEADLINE).await;
-        let [fourth, fifth] = [cluster.crash_node(4).await, cluster.crash_node(5).await];
-        for (topic, minimum) in topics.iter().zip([1, 3]) {
-            let mut config = topic.config().clone();
-            config.settings.insert("retention".into(), "for ever".into());
-            config.min_in_sync = Some(minimum);
-            node.alter_topic(topic.id(), topic.epoch(), config).await.unwrap();
-        }
-        drop(node);
-        for id in 1..=2 {
-            cluster.crash_node(id).await;
-        }
-        tokio::time::sleep(DEADLINE).await;
-        cluster.restart(5, fifth);
-        tokio::time::sleep(DEADLINE).await;
-        cluster.crash_node(3).await;
-        cluster.restart(4, fourth);
-        tokio::time::sleep(DEADLINE).await;
+        let cluster = lose_settings(|_| ()).await;
         let survivor = &cluster.node(4).api;
         let plan = survivor.plan_recovery((1..=3).map(NodeId::new), []).await.unwrap();
-        let plan: RecoveryPlan = serde_json::from_value(serde_json::json!(plan)).unwrap();
         let is_recovered = || survivor.metadata().revision() > u64::from(u32::MAX);
         tokio::select! {
             biased;
             () = wait_until("the registry", DEADLINE, is_recovered) => {}
             outcome = survivor.recover(&plan) => panic!("it must be interrupted: {outcome:?}"),
         }
+        let is_later =
+            |it: &&Topic| it.config().settings.contains_key("retention") && it.min_in_sync() == 3;
+        assert_eq!(survivor.metadata().topics().filter(is_later).count(), 80);
         survivor.recover(&plan).await.unwrap();
-        let registry = survivor.read_metadata().await.unwrap();
-        assert_eq!(registry.version(), WITH_MOMENTS);
-        let kept = registry.topics().filter(|it| it.config().settings.contains_key("retention"));
+        tokio::time::sleep(DEADLINE).await;
+        let registry = cluster.node(5).api.read_metadata().await.unwrap();
         assert_eq!(
-            Vec::from_iter(kept.map(|it| (it.name(), it.min_in_sync()))),
-            [("a", 1), ("b", 3)]
+            (registry.version(), registry.topics().filter(is_later).count()),
+            (WITH_MOMENTS, 80)
         );
+        cluster.stop().await;
+    });
+}
+
+/// Node 4 announces an earlier release, and hears of no later settings.
+#[test]
+fn a_survivor_that_cannot_take_over_later_settings_is_refused() {
+    simulate(async {
+        let rewrite = |from: NodeId, to: NodeId, frame: Bytes| {
+            if from.get() == 4 && is_heartbeat_frame(&frame) {
+                let frame = HeartbeatFrame::decode(frame).unwrap();
+                return Some(HeartbeatFrame { version: WITH_MOMENTS, ..frame }.encode());
+            }
+            (to.get() != 4 || !frame.windows(8).any(|it| it == b"for ever")).then_some(frame)
+        };
+        let cluster = lose_settings(|options| options.rewrite = Arc::new(rewrite)).await;
+        let planned = cluster.node(5).api.plan_recovery((1..=3).map(NodeId::new), []).await;
+        let why = planned.unwrap_err().to_string();
+        assert!(why.contains("install this release there"), "{why}");
         cluster.stop().await;
     });
 }

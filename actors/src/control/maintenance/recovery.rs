@@ -19,7 +19,8 @@ use polyraft_core::ports::Jump;
 use tokio::sync::oneshot;
 
 use super::{
-    Outcome, Refused, Unavailable, blocking, is_connected, restarted, running, salvage, until,
+    Outcome, Refused, Unavailable, blocking, is_connected, known_topics, restarted, running,
+    salvage, until,
 };
 use crate::messages::group::CommitAll;
 use crate::messages::supervisor::InstallGroup;
@@ -54,12 +55,15 @@ async fn record(parts: &NodeParts, directories: BTreeSet<(NodeId, u64)>) -> Outc
     saved.map_err(|error| Refused(format!("its data directory cannot be written: {error}")))
 }
 
-pub(super) async fn recover(parts: &Arc<NodeParts>, call: Recover) -> Outcome<()> {
+pub(super) async fn recover(parts: &Arc<NodeParts>, mut call: Recover) -> Outcome<()> {
     let group = GroupId::new(call.group);
     let cell = parts.directory.group(group).filter(|cell| cell.is_stored());
     let cell = cell.ok_or_else(|| Unavailable("it has no replica".into()))?;
     if cell.status().replica.get() != call.replica {
         return Err(Refused("it has another replica by now".into()));
+    }
+    if call.known_revision != 0 {
+        call.command = known_topics::add_to(parts, &call).await?;
     }
     match salvage::reach(parts, group, &cell).await {
         Some(end) if end.0.get() == call.last => {

@@ -28,6 +28,11 @@ fn ahead(number: u64, clock: u64, skipped: u64) -> u64 {
 }
 
 impl Jump {
+    /// The key of the mark, which a state has until it applies the next entry.
+    pub fn mark_key() -> Bytes {
+        rows::key(Kind::Restored, &[]).into()
+    }
+
     /// Whether a group has jumped, if it had `term` at `time_ms` and has a `later` one now.
     pub fn is_between((term, time_ms): (u64, u64), later: u64) -> bool {
         later >= ahead(term, time_ms, TERMS_SKIPPED).min(term.saturating_add(TERMS_SKIPPED))
@@ -51,7 +56,7 @@ impl Jump {
         let index = if Mutation::OldMembersKept.is_on() { LogIndex::ZERO } else { applied };
         let configuration = Configuration { index, ..Configuration::initial(vec![voter]) };
         let mark = Restored { from: from.get(), time_ms, command, required_version: 0 };
-        let row = (rows::key(Kind::Restored, &[]).into(), mark.encode_to_vec().into());
+        let row = (Self::mark_key(), mark.encode_to_vec().into());
         Self { from, cut: Cut { applied, term, configuration }, row }
     }
 

@@ -425,6 +425,7 @@ pub struct Registry {
     /// The highest epoch of any deleted topic.
     deleted_epoch: u64,
     backed_up_ms: u64,
+    recovered_ms: u64,
     /// The last data directories of each node that recoveries have given up.
     given_up: BTreeMap<NodeId, Vec<u64>>,
     index: Index,

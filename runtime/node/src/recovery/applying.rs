@@ -15,8 +15,7 @@ use polyraft_actors::control::maintenance::{Outcome, Refused, Unavailable, call,
 use polyraft_actors::control::{checked_change, machine_calls, registry_client};
 use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_core::cluster::registry::{
-    Command, KnownTopics, REGISTRY_GROUP, Recovery, Refusal, Registry, RegistryError, StoredGroup,
-    codec,
+    Command, REGISTRY_GROUP, Recovery, Refusal, Registry, RegistryError, StoredGroup, codec,
 };
 use polyraft_core::entry::Member;
 use polyraft_core::ids::{GroupId, NodeId, ReplicaId};
@@ -25,7 +24,7 @@ use polyraft_core::maintenance::proto::{Directory, GiveUp, Recover};
 
 use super::facts::{Facts, highest, nothing_to_recover};
 use super::verdicts::Verdicts;
-use super::{Fate, GroupRecovery, RecoveryPlan, Survivor, topics};
+use super::{Fate, GroupRecovery, RecoveryPlan, Survivor};
 use crate::backup::transfer::each;
 use crate::node::Node;
 
@@ -62,7 +61,6 @@ pub(super) async fn apply(node: &Node, plan: &RecoveryPlan) -> Outcome<RecoveryP
     let (facts, left) = left_of(node, plan, &mut verdicts).await?;
     recover_registry(node, &facts, &left).await?;
     let registry = record_versions(node, &left).await?;
-    repeat_settings(node, &registry, &left).await?;
     let groups = left.groups.iter().filter(|it| it.group != REGISTRY_GROUP.get());
     let steps = groups.filter_map(|GroupRecovery { group, title, fate }| {
         let Fate::Recovered(survivor) = fate else { return None };
@@ -106,8 +104,6 @@ async fn left_of(
     // Once the registry is recovered, the nodes' copies of it may have less than they had for the plan.
     left.required_versions =
         highest(left.required_versions.into_iter().chain(plan.required_versions.clone()));
-    left.topic_settings =
-        highest(left.topic_settings.into_iter().chain(plan.topic_settings.clone()));
     let planned: BTreeMap<_, _> = plan.groups.iter().map(|it| (it.group, &it.fate)).collect();
     let has_changed = |now: &&GroupRecovery| match (planned.get(&now.group), &now.fate) {
         (Some(Fate::Recovered(then)), Fate::Recovered(now)) => {
@@ -153,10 +149,11 @@ async fn recover_registry(node: &Node, facts: &Facts, left: &RecoveryPlan) -> Ou
             recovery.survivors =
                 facts.alive.iter().map(|(id, data)| (*id, (address(*id), *data))).collect();
             recovery.held = facts.groups.keys().filter_map(|group| held(facts, *group)).collect();
-            recovery.topics = KnownTopics::of(&facts.registry);
+            recovery.time_ms = parts.time_ms();
             let command = codec::encode_command(&Command::Recover(Box::new(recovery)));
-            force(node, survivor.node, Recover { command, ..recover_from(*group, survivor) })
-                .await?;
+            let known_revision = facts.registry.revision();
+            let recover = Recover { command, known_revision, ..recover_from(*group, survivor) };
+            force(node, survivor.node, recover).await?;
         }
         _ => {
             let command = Command::Recover(Box::new(recovery));
@@ -193,24 +190,6 @@ async fn record_versions(node: &Node, plan: &RecoveryPlan) -> Outcome<Arc<Regist
         }
     }
     Ok(registry)
-}
-
-/// A refusal is only logged: the groups must serve again.
-async fn repeat_settings(node: &Node, recovered: &Registry, plan: &RecoveryPlan) -> Outcome<()> {
-    for topic in recovered.topics() {
-        let Some(known) = plan.topic_settings.get(&topic.id().to_string()) else { continue };
-        match retried(RETRY_MAX, || topics::repeat(node, topic, known)).await {
-            Err(Refused(why)) => {
-                tracing::error!(
-                    topic = topic.name(),
-                    why,
-                    "a topic keeps earlier settings: set them again"
-                );
-            }
-            outcome => outcome.map_err(|it| it.about(format_args!("topic {:?}", topic.name())))?,
-        }
-    }
-    Ok(())
 }
 
 fn held(facts: &Facts, group: GroupId) -> Option<StoredGroup> {

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use polyraft_actors::control::maintenance::positions::{ask_all, is_retired};
-use polyraft_actors::control::maintenance::{Outcome, Refused, Unavailable, is_connected};
+use polyraft_actors::control::maintenance::{
+    Outcome, Refused, Unavailable, is_connected, known_topics,
+};
 use polyraft_actors::control::{registry_client, survey};
 use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_core::cluster::cluster_version::WITH_BACKUPS;
@@ -15,7 +17,7 @@ use polyraft_core::maintenance::proto::call::Kind;
 use polyraft_core::maintenance::proto::{Position, Survey, Surveyed};
 use polyraft_core::maintenance::survivors::Survivors;
 
-use super::{Fate, GroupRecovery, RecoveryPlan, Survivor, topics};
+use super::{Fate, GroupRecovery, RecoveryPlan, Survivor};
 use crate::backup::{REGISTRY_TITLE, check_unambiguous, is_named};
 use crate::node::Node;
 
@@ -218,13 +220,13 @@ impl Facts {
         };
         let left_out =
             self.groups.iter().filter(is_left_out).map(|(it, _)| self.title(*it)).collect();
-        let topic_settings = match affected.contains(&REGISTRY_GROUP) {
-            true => topics::not_carried(&self.registry),
-            false => BTreeMap::new(),
-        };
         let mut groups = Vec::new();
         for group in affected {
             let fate = fate(group, &self.groups[&group], &details)?;
+            if let (REGISTRY_GROUP, Fate::Recovered(survivor)) = (group, &fate) {
+                let survivor = NodeId::new(survivor.node);
+                known_topics::check_survivor(node.parts(), survivor, &self.registry).await?;
+            }
             groups.push(GroupRecovery { group: group.get(), title: self.title(group), fate });
         }
         Ok(RecoveryPlan {
@@ -234,7 +236,6 @@ impl Facts {
             groups,
             left_out,
             required_versions: self.required_versions.clone(),
-            topic_settings,
         })
     }
 }

@@ -12,7 +12,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use polyraft_actors::control::maintenance::{
     Outcome, Refused, Unavailable, call, positions, retried,
 };
@@ -167,7 +166,7 @@ impl Replacement {
         let source = &frozen.0[&self.source];
         let (replica, last) = (source.replica, source.last);
         let (group, required_version) = (self.group.get(), self.required_version);
-        let recover = Recover { group, replica, last, required_version, command: Bytes::new() };
+        let recover = Recover { group, replica, last, required_version, ..Recover::default() };
         self.tell(self.source, Kind::Recover(recover)).await?;
         for &(_, replica) in &others {
             retire(&self.parts, self.group, replica).await?;

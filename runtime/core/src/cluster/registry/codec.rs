@@ -457,6 +457,14 @@ pub fn decode_query(query: &[u8]) -> Result<u64, CodecError> {
     Ok(proto::Query::decode(query)?.since)
 }
 
+/// The revision in a replica's answer to a [position](super::feed::Position).
+///
+/// # Errors
+/// See [`CodecError`].
+pub fn decode_revision(answer: Bytes) -> Result<u64, CodecError> {
+    Ok(proto::Snapshot::decode(answer)?.news.ok_or(CodecError::Missing("a revision"))?.revision)
+}
+
 fn counts(registry: &Registry) -> proto::Counts {
     proto::Counts {
         revision: registry.revision,
@@ -468,6 +476,7 @@ fn counts(registry: &Registry) -> proto::Counts {
         deleted_epoch: registry.deleted_epoch,
         backed_up_ms: registry.backed_up_ms,
         sum: None,
+        recovered_ms: registry.recovered_ms,
     }
 }
 
@@ -478,6 +487,7 @@ fn set_counts(registry: &mut Registry, raw: proto::Counts) {
     registry.raised_to = raw.version;
     (registry.is_paused, registry.replan) = (raw.is_paused, raw.replan);
     (registry.deleted_epoch, registry.backed_up_ms) = (raw.deleted_epoch, raw.backed_up_ms);
+    registry.recovered_ms = raw.recovered_ms;
 }
 
 pub(super) fn encode_counts(registry: &Registry, sum: Option<u64>) -> Bytes {

@@ -6,7 +6,7 @@ use super::{
     GroupRecord, KnownTopics, Layout, NodeRecord, NodeState, Placement, REGISTRY_GROUP, Refusal,
     Registry, ReplicaRecord, ReplicaState, Restoration, StoredGroup,
 };
-use crate::cluster::cluster_version::{WITH_BACKUPS, WITH_MOMENTS};
+use crate::cluster::cluster_version::{WITH_BACKUPS, WITH_MACHINES, WITH_MOMENTS};
 use crate::cluster::topic::{PartitionName, Topic};
 use crate::entry::Member;
 use crate::ids::{GroupId, NodeId, ReplicaId};
@@ -16,6 +16,8 @@ use crate::mutation::Mutation;
 const NUMBERS_SKIPPED: u64 = 1 << 32;
 /// Directories that are remembered for each node.
 const GIVEN_UP_MAX: usize = 16;
+/// How long after a recovery an operator may still repeat the changes that it has lost.
+const JUST_RECOVERED_MS: u64 = 600_000;
 
 /// What is left after the loss of a quorum.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -30,6 +32,8 @@ pub struct Recovery {
     pub held: Vec<StoredGroup>,
     /// Likewise: the topics of the newest registry that any of them has read.
     pub topics: Option<KnownTopics>,
+    /// Likewise: the time, in milliseconds since the Unix epoch.
+    pub time_ms: u64,
 }
 
 impl Registry {
@@ -38,9 +42,12 @@ impl Registry {
         (self.backed_up_ms > 0).then_some(self.backed_up_ms)
     }
 
-    /// How often the registry itself was recovered. Each time, it may have lost its latest changes.
-    pub fn recoveries(&self) -> u64 {
-        self.revision / NUMBERS_SKIPPED
+    /// Whether the registry itself was recovered within ten minutes of `time_ms`, in milliseconds since the Unix epoch.
+    ///
+    /// It may then lack a change that no survivor has read, such as a longer retention. Whatever deletes by a topic's settings
+    /// should wait, so that an operator can repeat the change. Always false below cluster version 14, which stores no such time.
+    pub fn is_just_recovered(&self, time_ms: u64) -> bool {
+        self.recovered_ms != 0 && self.recovered_ms.abs_diff(time_ms) < JUST_RECOVERED_MS
     }
 
     /// The data directories that recoveries have given up, each with its node.
@@ -178,12 +185,15 @@ impl Registry {
 
     /// Never refuses: a recovered registry applies it before anybody can ask.
     pub(super) fn recover(&mut self, recovery: Recovery) {
-        let Recovery { dead, lost, survivors, held, topics } = recovery;
+        let Recovery { dead, lost, survivors, held, topics, time_ms } = recovery;
         let revision = self.revision;
         let is_behind = !survivors.is_empty() && !Mutation::RegistryTrusted.is_on();
         if is_behind {
             self.revision += NUMBERS_SKIPPED;
             self.adopt_nodes(survivors);
+            if self.version() >= WITH_MACHINES {
+                self.recovered_ms = time_ms;
+            }
         }
         dead.into_iter().for_each(|(node, data)| self.give_up(node, data, is_behind));
         if is_behind {
@@ -192,8 +202,7 @@ impl Registry {
             self.adopt_groups(held);
             if let Some(known) = topics {
                 self.catch_up_topics(&known, revision);
-                let carried = known.carried();
-                adopted.into_iter().for_each(|group| self.adopt_partition(group, &carried));
+                adopted.into_iter().for_each(|group| self.adopt_partition(group));
             }
         }
         for group in lost.into_iter().filter(|group| *group != REGISTRY_GROUP) {

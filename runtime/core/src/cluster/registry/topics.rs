@@ -252,7 +252,7 @@ impl Registry {
         self.check_topics(drafts.iter().map(|draft| &draft.topic))?;
         let mut requests = Vec::new();
         for TopicDraft { topic, added } in drafts {
-            // A recovery below cluster version 14 may have left one beyond the topic's count.
+            // A recovery by release 0.1.2 may have left one beyond the topic's count.
             if let Some(kept) = added.iter().find(|it| self.partition(topic, it.index).is_some()) {
                 return Err(MetadataError::DuplicatePartition(kept.index));
             }

@@ -208,7 +208,7 @@ async fn retention_waits_after_a_recovery_of_the_registry() {
     let node = &brokers.broker(1).node;
     let plan = until(async || node.plan_recovery([2, 3].map(NodeId::new), []).await.ok()).await;
     node.recover(&plan).await.unwrap();
-    assert_eq!(node.read_metadata().await.unwrap().recoveries(), 1);
+    assert!(node.read_metadata().await.unwrap().is_just_recovered(node.fitness().time_ms()));
     let first = until(async || client.produce(1, record(&[0; 500_000])).await.ok()).await;
     for _ in 0..20 {
         client.produce(1, record(&[0; 500_000])).await.unwrap();

@@ -59,6 +59,7 @@ pub(super) fn recovery_to_proto(it: &Recovery) -> proto::Recover {
             ids: known.ids.iter().copied().map(layouts::topic_id_to_proto).collect(),
             latest: known.latest.iter().map(layouts::topic_to_proto).collect(),
         }),
+        time_ms: it.time_ms,
     }
 }
 
@@ -71,6 +72,7 @@ pub(super) fn recovery_from_proto(raw: proto::Recover) -> Result<Recovery, Codec
         survivors: raw.survivors.into_iter().map(survivor).collect::<Result<_, CodecError>>()?,
         held: raw.held.into_iter().map(stored_from_proto).collect::<Result<_, _>>()?,
         topics: raw.topics.map(known_topics_from_proto).transpose()?,
+        time_ms: raw.time_ms,
     })
 }
 

@@ -307,6 +307,8 @@ fn a_warning_names_topic_and_partition() {
     assert!(warnings[0].ends_with("on a dead node: group orders/0"), "{warnings:?}");
 }
 
+const RECOVERED_MS: u64 = 1_800_000_000_000;
+
 /// Recovers without nodes 2 and 3. Node 1 has partition 2 of `topic`, which the registry does not know. Returns its group.
 fn recover_with_late_partition(
     log: &mut Log,
@@ -320,6 +322,7 @@ fn recover_with_late_partition(
         survivors: [(node(1), ("host1:7400".into(), 1))].into(),
         held: vec![StoredGroup { group, name, members, is_everywhere: true }],
         topics,
+        time_ms: RECOVERED_MS,
         ..Recovery::default()
     };
     log.apply(&Command::Recover(Box::new(recovery))).unwrap();
@@ -329,15 +332,16 @@ fn recover_with_late_partition(
 /// The registry's survivor knows one partition. Nobody has read more.
 #[test]
 fn a_partition_that_outlives_its_record_never_gets_a_second_group() {
-    for version in [WITH_BACKUPS, WITH_MACHINES] {
+    for is_by_earlier_release in [false, true] {
         let mut log = labelled(&["a"; 3]);
+        let version = WITH_BACKUPS;
         log.apply(&Command::RaiseVersion { version, nodes: ids(&[1, 2, 3]) }).unwrap();
         let topic = create(&mut log, spec("t").voters(1), 3);
-        let known = KnownTopics::of(log.registry());
+        let known = (!is_by_earlier_release).then(|| KnownTopics::of(log.registry(), 0));
         let group = recover_with_late_partition(&mut log, &topic, known);
         let topic = log.registry().topic("t").unwrap();
         assert_eq!(log.registry().partition(topic, 2), Some(group));
-        if version == WITH_MACHINES {
+        if !is_by_earlier_release {
             assert_eq!((topic.partitions(), &log.group(group).placement), (3, &on(&[1])));
         } else {
             let grown = TopicDraft::grow(topic, vec![1.into(), 2.into()], 2).unwrap();
@@ -346,14 +350,35 @@ fn a_partition_that_outlives_its_record_never_gets_a_second_group() {
     }
 }
 
+/// The survivor was a deposed leader. Its own entries have taken the revisions of a committed change.
 #[test]
-fn a_topic_that_a_recovery_cannot_carry_grows_and_keeps_its_epoch() {
-    let mut log = labelled(&["a"; 3]);
-    log.apply(&Command::RaiseVersion { version: WITH_MACHINES, nodes: ids(&[1, 2, 3]) }).unwrap();
-    let before = create(&mut log, spec("t").voters(1), 3);
-    let mut known = KnownTopics::of(log.registry()).unwrap();
-    known.latest.clear();
-    recover_with_late_partition(&mut log, &before, Some(known));
-    let topic = log.registry().topic("t").unwrap();
-    assert_eq!((topic.partitions(), topic.epoch()), (3, before.epoch()));
+fn entries_that_were_never_committed_hide_no_change_of_a_topic() {
+    let [mut deposed, mut committed] = [(); 2].map(|()| labelled(&["a"; 3]));
+    let topic = create(&mut deposed, spec("t").voters(1), 3);
+    let own = deposed.registry().revision();
+    let same = create(&mut committed, spec("t").voters(1), 3);
+    let mut config = same.config().clone();
+    config.settings.insert("retention".into(), "for ever".into());
+    let alter = command(&committed, &[TopicDraft::alter(&same, config, 2)], 3).unwrap();
+    committed.apply(&alter).unwrap();
+    create(&mut deposed, spec("u").voters(1), 3);
+    let known = KnownTopics::of(committed.registry(), own);
+    recover_with_late_partition(&mut deposed, &topic, Some(known));
+    assert!(deposed.registry().topic("t").unwrap().config().settings.contains_key("retention"));
+    assert!(deposed.registry().topic("u").is_some());
+}
+
+#[test]
+fn deletions_wait_for_ten_minutes_after_a_recovery() {
+    for version in [WITH_BACKUPS, WITH_MACHINES] {
+        let mut log = labelled(&["a"; 3]);
+        log.apply(&Command::RaiseVersion { version, nodes: ids(&[1, 2, 3]) }).unwrap();
+        let topic = create(&mut log, spec("t").voters(1), 3);
+        assert!(!log.registry().is_just_recovered(1));
+        recover_with_late_partition(&mut log, &topic, None);
+        let waits = |ms| log.registry().is_just_recovered(ms);
+        assert_eq!(waits(RECOVERED_MS + 599_000), version == WITH_MACHINES);
+        assert!(!waits(RECOVERED_MS + 600_000));
+        assert!(!waits(RECOVERED_MS / 2), "a wrong clock must not stop deletions for years");
+    }
 }
