@@ -18,6 +18,7 @@ use crate::admin;
 use crate::cluster::{Unavailable, Users};
 use crate::log::order::ProduceOrder;
 use crate::log::produce::Source;
+use crate::log::read_ahead::ReadAhead;
 use crate::metrics::{CloseReason, METERS};
 use crate::protocol::api_versions::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse};
 use crate::protocol::fetch::FetchRequest;
@@ -39,6 +40,7 @@ pub struct Dispatcher {
     /// `None` only while a blocking thread has it.
     session: Option<Session>,
     order: ProduceOrder,
+    ahead: Arc<ReadAhead>,
     opened: Instant,
     stop: watch::Receiver<bool>,
 }
@@ -123,7 +125,8 @@ impl Dispatcher {
             false => Session::open(connection.peer),
         };
         let (order, opened) = (ProduceOrder::default(), Instant::now());
-        Self { server, session: Some(session), order, opened, stop: connection.stop.clone() }
+        let (ahead, stop) = (Arc::default(), connection.stop.clone());
+        Self { server, session: Some(session), order, ahead, opened, stop }
     }
 
     pub fn is_authenticated(&self) -> bool {
@@ -249,8 +252,9 @@ impl Dispatcher {
     fn fetch(&self, mut call: Call, caller: Caller) -> Result<Pending, End> {
         let (logs, request, stop) = (self.server.logs.clone(), call.request()?, self.stopped());
         call.frame.memory = None;
+        let ahead = self.ahead.clone();
         Ok(Box::pin(async move {
-            let fetched = logs.fetch(&caller, call.version, request, stop).await;
+            let fetched = logs.fetch((&caller, &ahead), call.version, request, stop).await;
             Ok(Reply { _memory: fetched.memory, ..call.reply::<FetchRequest>(&fetched.response) })
         }))
     }

@@ -16,6 +16,7 @@ use polyraft::{Leadership, NodeId, ReadError, Topic};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
+use super::read_ahead::{self, ReadAhead, Wanted};
 use super::{Logs, Replica, all_of, code_of_read, known_in, topic};
 use crate::cluster::Cluster;
 use crate::metrics::METERS;
@@ -46,10 +47,12 @@ const LOOKED_UP_AT_ONCE: usize = 1_024;
 const REPAIR_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// A partition that has records for the response.
+#[derive(Clone)]
 struct Unread {
     /// Its topic and itself, in the response.
     at: (usize, usize),
     partition: Partition,
+    epoch: i32,
     offset: i64,
     bytes_max: usize,
     /// Of its tail.
@@ -71,7 +74,7 @@ impl Logs {
     /// `stop` ends a long poll early.
     pub async fn fetch(
         &self,
-        caller: &Caller,
+        (caller, ahead): (&Caller, &Arc<ReadAhead>),
         version: i16,
         request: FetchRequest,
         stop: impl Future<Output = ()>,
@@ -85,7 +88,7 @@ impl Logs {
         let may_wait =
             request.max_wait_ms > 0 && request.min_bytes > 0 && !request.topics.is_empty();
         let waiter = may_wait.then(|| Waiter::new(request.min_bytes));
-        let mut fetched = self.gather(caller, version, &request, waiter.as_ref()).await;
+        let mut fetched = self.gather((caller, ahead), version, &request, waiter.as_ref()).await;
         if let Some(waiter) =
             waiter.filter(|_| !fetched.is_urgent && fetched.bytes < request.min_bytes as usize)
         {
@@ -96,7 +99,7 @@ impl Logs {
                 _ = timeout_at(until, waiter.wait()) => {}
                 () = stop => {}
             }
-            fetched = self.gather(caller, version, &request, None).await;
+            fetched = self.gather((caller, ahead), version, &request, None).await;
         }
         METERS.fetched_bytes.increment(fetched.bytes as u64);
         fetched
@@ -104,7 +107,7 @@ impl Logs {
 
     async fn gather(
         &self,
-        caller: &Caller,
+        (caller, ahead): (&Caller, &Arc<ReadAhead>),
         version: i16,
         request: &FetchRequest,
         waiter: Option<&Arc<Waiter>>,
@@ -148,8 +151,23 @@ impl Logs {
         }
         let room;
         (room, fetched.memory) = self.room(request.max_bytes, &unread);
-        fetched.read(&self.cluster, unread, room, version).await;
+        let is_few = unread.len() <= read_ahead::PARTITIONS_MAX;
+        let behind = Vec::from_iter(unread.iter().filter(|it| is_few && it.is_behind()).cloned());
+        fetched.read((&self.cluster, ahead), unread, room, version).await;
+        behind.into_iter().for_each(|unread| self.read_ahead(ahead, unread, &fetched));
         fetched
+    }
+
+    /// Begins the read that follows the records of `unread` in the response.
+    fn read_ahead(&self, ahead: &ReadAhead, unread: Unread, fetched: &Fetched) {
+        let records = &fetched.response.responses[unread.at.0].partitions[unread.at.1].records;
+        let Some(offset) = records.as_deref().and_then(offset_after) else { return };
+        if offset < unread.known.end {
+            let (next, cluster) = (Unread { offset, ..unread }, self.cluster.clone());
+            let wanted = next.wanted(next.bytes_max);
+            let read = async move { next.read(cluster, wanted.bytes_max, true).await.ok() };
+            ahead.begin(wanted, &self.ahead_memory, async { read.await.map(|it| it.1) });
+        }
     }
 
     /// Followers serve from version 11 on, as in Kafka.
@@ -233,6 +251,7 @@ fn look_up(
     has_more.then_some(Unread {
         at,
         partition: replica.partition,
+        epoch: replica.epoch,
         offset,
         bytes_max,
         known,
@@ -247,7 +266,42 @@ fn is_beyond_repair(cluster: &Cluster, partition: &Partition, place: Place) -> b
         || partition.group.status().configuration.members.len() == 1
 }
 
+fn offset_after(records: &[u8]) -> Option<i64> {
+    batches(records).last().map(|(_, last)| last.last_offset() + 1)
+}
+
 impl Unread {
+    /// Whether it is before the last batches, whose places the tail has.
+    fn is_behind(&self) -> bool {
+        self.known.place.is_none() && (self.known.start..self.known.end).contains(&self.offset)
+    }
+
+    fn wanted(&self, bytes_max: usize) -> Wanted {
+        Wanted {
+            group: self.partition.group.id(),
+            epoch: self.epoch,
+            offset: self.offset,
+            bytes_max,
+        }
+    }
+
+    /// As [`Self::read`], unless the records were read `ahead`.
+    async fn take_or_read(
+        self,
+        (cluster, ahead): (Arc<Cluster>, Arc<ReadAhead>),
+        bytes_max: usize,
+        at_least_one: bool,
+    ) -> Result<(Answer, Bytes), ErrorCode> {
+        let fits =
+            |records: &Bytes| !records.is_empty() && (at_least_one || records.len() <= bytes_max);
+        if self.is_behind()
+            && let Some(records) = ahead.take(self.wanted(bytes_max)).await.filter(fits)
+        {
+            return Ok((self.known, records));
+        }
+        self.read(cluster, bytes_max, at_least_one).await
+    }
+
     /// The most that it returns, but for one large batch.
     fn bytes(&self) -> usize {
         self.known.place.as_ref().map_or(usize::MAX, Place::bytes_left).min(self.bytes_max)
@@ -294,7 +348,7 @@ impl Fetched {
     /// Fills the response in the request's order. Only its first batch may exceed a limit.
     async fn read(
         &mut self,
-        cluster: &Arc<Cluster>,
+        (cluster, ahead): (&Arc<Cluster>, &Arc<ReadAhead>),
         unread: Vec<Unread>,
         room: usize,
         version: i16,
@@ -313,7 +367,7 @@ impl Fetched {
                 left -= bytes;
                 places.push((next.at, bytes < next.bytes() && bytes > 0));
                 cost += if next.known.place.is_none() && bytes > 0 { INDEXED_COST } else { 1 };
-                reads.push(next.read(cluster.clone(), bytes, is_first));
+                reads.push(next.take_or_read((cluster.clone(), ahead.clone()), bytes, is_first));
                 if is_first && !is_whole {
                     break;
                 }
@@ -338,8 +392,7 @@ impl Fetched {
         match read {
             Ok((known, records)) => {
                 set_bounds(answer, known);
-                let next = batches(&records).last().map(|(_, last)| last.last_offset() + 1);
-                self.is_urgent |= next != Some(known.end);
+                self.is_urgent |= offset_after(&records) != Some(known.end);
                 self.bytes += records.len();
                 answer.records = Some(records);
             }

@@ -10,6 +10,7 @@ mod log_dirs;
 mod offsets;
 pub mod order;
 pub mod produce;
+pub mod read_ahead;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,6 +43,8 @@ pub struct Logs {
     fetch_memory: Arc<Semaphore>,
     /// The same for the batches that wait for their commit.
     produce_memory: Arc<Semaphore>,
+    /// And for records that are read before their fetch.
+    ahead_memory: Arc<Semaphore>,
 }
 
 /// A replica on this node.
@@ -57,7 +60,9 @@ impl Logs {
     pub fn new(cluster: Arc<Cluster>, tails: Arc<Tails>) -> Arc<Self> {
         let [fetch_memory, produce_memory] = [fetch::MEMORY_BYTES, produce::MEMORY_BYTES]
             .map(|bytes_max| Arc::new(Semaphore::new(memory::part(&cluster.node, 16, bytes_max))));
-        Arc::new(Self { cluster, tails, inflation: Inflation::new(), fetch_memory, produce_memory })
+        let ahead_bytes = memory::part(&cluster.node, 256, read_ahead::MEMORY_BYTES);
+        let (ahead_memory, inflation) = (Arc::new(Semaphore::new(ahead_bytes)), Inflation::new());
+        Arc::new(Self { cluster, tails, inflation, fetch_memory, produce_memory, ahead_memory })
     }
 
     /// Whether offsets jump after a restore or a recovery.
