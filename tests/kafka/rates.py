@@ -163,12 +163,17 @@ def written_bytes(system: System) -> int:
     return sum(int(file.read_text().split()[6]) for file in files) * SECTOR_BYTES
 
 
-def run(folder: Path, system: System, topic: str, *arguments: str) -> Run:
+def run(folder: Path, system: System, topic: str, *arguments: str, profiles: Path | None = None) -> Run:
+    """Runs the client. With `profiles`, that folder gets perf's samples of the servers meanwhile."""
     # What the run before has left unwritten must not slow this one.
     os.sync()
     cpu = sum(map(script.cpu_seconds, system.pids))
     peak = 0
     command = [str(folder / "load"), "-brokers", system.bootstrap, "-topic", topic, *arguments]
+    if profiles:
+        profiles.mkdir(exist_ok=True)
+        samples, pids = profiles / f"{topic}-{arguments[-1]}.data", ",".join(map(str, system.pids))
+        command = ["perf", "record", "-q", "-e", "cpu-clock", "-F", "1000", "-p", pids, "-o", str(samples), "--", *command]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as client:
         while client.poll() is None:
             peak = max(peak, sum(map(script.anonymous_bytes, system.pids)))
@@ -188,11 +193,11 @@ def take_turn(options: argparse.Namespace, folder: Path, system: System, partiti
     moderate = run(folder, system, topic, "-for", f"{options.seconds / 2}s", "-rate", str(options.rate), "follow")
     written_before = written_bytes(system)
     began = time.monotonic()
-    full = run(folder, system, topic, "-for", f"{options.seconds}s", "produce")
+    full = run(folder, system, topic, "-for", f"{options.seconds}s", "produce", profiles=options.profiles)
     if options.disk_rate:
         os.sync()
         full.seconds = time.monotonic() - began
-    read = run(folder, system, topic, "-records", str(moderate.records + full.records), "read")
+    read = run(folder, system, topic, "-records", str(moderate.records + full.records), "read", profiles=options.profiles)
     written = written_bytes(system) - written_before
     client.delete_topic(topic)
     wait_until_idle(system)
@@ -251,6 +256,7 @@ if __name__ == "__main__":
     parser.add_argument("--round-trip", type=float, default=0, metavar="MS", help="between the servers")
     parser.add_argument("--loss", type=float, default=0, metavar="PERCENT", help="of the packets on that path")
     parser.add_argument("--disk-rate", type=int, default=0, metavar="MB", help="that each server's disk writes in a second")
+    parser.add_argument("--profiles", type=Path, metavar="DIR", help="keeps samples for tests/shares.sh; needs perf")
     chosen = parser.parse_args()
     if chosen.loss and not chosen.round_trip:
         parser.error(f"--loss {chosen.loss:g} needs --round-trip")
