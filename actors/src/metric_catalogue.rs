@@ -402,7 +402,7 @@ table! {
     Gauge "polyraft_groups_off_preferred_leader" Count [] None "a preferred leader that is away"
         => "Groups led here whose preferred leader is another node.";
     Gauge "polyraft_groups_under_replicated" Count [] None "a follower that is away"
-        => "Groups led here with a voter that is not in sync.";
+        => "Groups led here with a voter that is missing or not in sync.";
     Gauge "polyraft_groups_without_digest" Count [] None "a start"
         => "Replicas here in which a hidden or stale row would go unnoticed: all of them before cluster version 12.";
     Gauge "polyraft_groups_without_leader" Count [] None "a start, a leader's end"

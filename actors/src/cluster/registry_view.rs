@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use polyraft_core::cluster::cluster_version::WITH_MACHINES;
 use polyraft_core::cluster::registry::Registry;
 use polyraft_core::cluster::registry::feed::{History, MetadataChange, Position, Update};
 use tokio::sync::watch;
@@ -14,6 +15,9 @@ use tokio::time::Instant;
 
 use crate::cluster::registry_pool::RegistryPool;
 use crate::directory::Directory;
+
+/// How long after a recovery an operator may still repeat the changes that it has lost.
+const JUST_RECOVERED: Duration = Duration::from_secs(600);
 
 /// One node's view.
 #[derive(Debug, Default)]
@@ -27,6 +31,8 @@ struct View {
     registry: Arc<Registry>,
     history: History,
     confirmed_at: Option<Instant>,
+    /// When this node learnt of a recovery whose time the cluster's version does not store.
+    recovery_seen_at: Option<Instant>,
     pool: Option<Arc<Mutex<RegistryPool>>>,
 }
 
@@ -73,6 +79,17 @@ impl RegistryView {
         self.view().confirmed_at.map(|at| at.elapsed())
     }
 
+    /// Whether the registry was recovered within ten minutes of the wall time `time_ms`, or may have been.
+    pub fn is_just_recovered(&self, time_ms: u64) -> bool {
+        let view = self.view();
+        // A time from a wrong clock must not count for years.
+        let stored =
+            view.registry.recoveries().1.map(|at| Duration::from_millis(at.abs_diff(time_ms)));
+        stored
+            .or(view.recovery_seen_at.map(|at| at.elapsed()))
+            .is_some_and(|age| age < JUST_RECOVERED)
+    }
+
     /// Is notified of each new revision.
     pub fn subscribe(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
@@ -100,6 +117,10 @@ impl RegistryView {
         directory.elsewhere.replace_registry(|| {
             match update {
                 Update::Reset(whole) if whole.revision() > before => {
+                    let is_recovered = whole.recoveries().0 > view.registry.recoveries().0;
+                    if is_recovered && whole.version() < WITH_MACHINES {
+                        view.recovery_seen_at = Some(Instant::now());
+                    }
                     (view.registry, view.history) = (whole.into(), History::default());
                 }
                 Update::Reset(_) => {}

@@ -398,6 +398,9 @@ pub struct Reinstate {
 pub struct GiveUp {
     #[prost(message, repeated, tag = "1")]
     pub directories: ::prost::alloc::vec::Vec<Directory>,
+    /// the caller is of a release that gives a recovered registry its later topics
+    #[prost(bool, tag = "2")]
+    pub keeps_topics: bool,
 }
 /// The replica becomes its group's only voter, with all of its log that it can read.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

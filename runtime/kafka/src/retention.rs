@@ -1,7 +1,7 @@
 //! Retention: one sweep per node finds the partitions with a segment to remove, and their leaders propose that.
 //!
 //! Promise: it reads only the tails, so idle partitions stay idle. A partition without a quorum delays no other.
-//! It removes nothing for ten minutes after a recovery of the registry, unless a disk is full.
+//! It removes nothing for ten minutes after a recovery of the registry, except from a full disk.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -54,11 +54,11 @@ impl Retention {
             }
             let tails = self.tails.all();
             let intervals = (tails.len() / REPLICAS_PER_INTERVAL).clamp(1, INTERVALS_MAX);
-            let led = self.sweep(tails);
+            let mut led = self.sweep(tails);
             if !led.is_empty()
                 && let Some(registry) = self.current_settings().await
-                && !self.waits_after_recovery(&registry)
             {
+                self.hold_after_recovery(&mut led);
                 led.into_iter().for_each(|(group, tail)| self.propose(&registry, group, &tail));
             }
             sleep(SWEEP_INTERVAL * intervals as u32).await;
@@ -98,15 +98,19 @@ impl Retention {
         read.ok().and_then(Result::ok).or_else(old_copy)
     }
 
-    /// A recovered registry may lack a longer retention too, until an operator repeats it.
-    fn waits_after_recovery(&mut self, registry: &Registry) -> bool {
-        let waits = registry.is_just_recovered(self.cluster.node.fitness().time_ms())
-            && self.cluster.full_nodes().is_empty();
+    /// A recovered registry may lack a longer retention too, until an operator repeats it. Only partitions on a full disk go on.
+    fn hold_after_recovery(&mut self, led: &mut Vec<(GroupHandle, Arc<Tail>)>) {
+        let waits = self.cluster.node.fitness().is_just_recovered();
         if waits && !self.is_waiting {
             tracing::info!("retention waits until ten minutes after the registry's recovery");
         }
         self.is_waiting = waits;
-        waits
+        if waits {
+            let full = self.cluster.full_nodes();
+            led.retain(|(group, _)| {
+                group.status().configuration.members.iter().any(|it| full.contains(&it.node))
+            });
+        }
     }
 
     fn propose(&mut self, registry: &Registry, group: GroupHandle, tail: &Tail) {

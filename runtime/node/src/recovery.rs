@@ -46,6 +46,9 @@ pub struct RecoveryPlan {
     /// records it again.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub required_versions: BTreeMap<u64, u32>,
+    /// If the registry is recovered: the newest revision that a survivor has read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    known_revision: Option<u64>,
 }
 
 /// What a recovery does with one group.

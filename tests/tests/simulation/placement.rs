@@ -314,6 +314,48 @@ fn a_recovered_registry_never_shows_older_settings_than_a_survivor_has_read() {
     });
 }
 
+#[test]
+fn a_plan_is_refused_once_the_survivors_have_forgotten_its_changes() {
+    simulate(async {
+        let mut cluster = lose_settings(|_| ()).await;
+        let plan = cluster.node(4).api.plan_recovery((1..=3).map(NodeId::new), []).await.unwrap();
+        let remains = [(4, cluster.crash_node(4).await), (5, cluster.crash_node(5).await)];
+        remains.into_iter().for_each(|(id, remains)| cluster.restart(id, remains));
+        tokio::time::sleep(DEADLINE).await;
+        let why = cluster.node(4).api.recover(&plan).await.unwrap_err().to_string();
+        assert!(why.contains("have forgotten changes"), "{why}");
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn deletions_wait_for_ten_minutes_after_a_recovery() {
+    for version in [None, Some(WITH_MOMENTS)] {
+        simulate(async {
+            let mut cluster = start_with("aaa", |it| it.settings.hold_version = version).await;
+            let waits = |cluster: &MemoryCluster| cluster.node(1).api.fitness().is_just_recovered();
+            for id in [2, 3] {
+                cluster.crash_node(id).await;
+            }
+            // A restarted node's clock begins anew, which must be far from the recovery.
+            tokio::time::sleep(Duration::from_secs(900)).await;
+            assert!(!waits(&cluster));
+            let survivor = &cluster.node(1).api;
+            let plan = survivor.plan_recovery([2, 3].map(NodeId::new), []).await.unwrap();
+            survivor.recover(&plan).await.unwrap();
+            tokio::time::sleep(Duration::from_secs(590)).await;
+            assert!(waits(&cluster));
+            tokio::time::sleep(Duration::from_secs(10)).await;
+            assert!(!waits(&cluster));
+            let remains = cluster.crash_node(1).await;
+            cluster.restart(1, remains);
+            tokio::time::sleep(DEADLINE).await;
+            assert_eq!(waits(&cluster), version.is_some(), "that version stores no time");
+            cluster.stop().await;
+        });
+    }
+}
+
 /// Node 4 announces an earlier release, and hears of no later settings.
 #[test]
 fn a_survivor_that_cannot_take_over_later_settings_is_refused() {
@@ -351,6 +393,8 @@ fn two_survivors_of_five_take_writes_and_are_a_majority_after_a_recovery() {
         survivor.recover(&plan).await.unwrap();
         tokio::time::sleep(DEADLINE).await;
         survivor.partition(&topic, 0).unwrap().propose(command(1)).await.unwrap();
+        let led = survivor.partition(&topic, 0).unwrap().leadership().unwrap();
+        assert!(!led.is_under_replicated() && led.is_short_of(5), "{led:?}");
         assert!(has_majority(&cluster, 4) && has_majority(&cluster, 5));
         let remains = cluster.crash_node(4).await;
         tokio::time::sleep(DEADLINE).await;

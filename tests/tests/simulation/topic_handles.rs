@@ -404,10 +404,17 @@ fn a_round_that_hangs_is_reported_after_a_minute_and_moves() {
             done.set(done.get() + 1);
             Ok(())
         });
-        let both = async { tokio::join!(hanging, working) };
-        tokio::time::timeout(Duration::from_secs(70), both).await.unwrap_err();
+        let mut both = std::pin::pin!(async { tokio::join!(hanging, working) });
+        tokio::time::timeout(Duration::from_secs(70), &mut both).await.unwrap_err();
         assert_eq!(nodes[2].fitness().obstacles("stock"), [FAILING_ON_1]);
         assert!((5..=10).contains(&done.get()), "{done:?}");
+        // The preferred leader gets it back twice, each time for one round.
+        let mut unreported_s = 0;
+        for _ in 0..1_500 {
+            tokio::time::timeout(Duration::from_secs(1), &mut both).await.unwrap_err();
+            unreported_s += u32::from(nodes[2].fitness().obstacles("stock").is_empty());
+        }
+        assert!(done.get() > 1_430 && unreported_s < 130, "{done:?} rounds, {unreported_s} s");
         cluster.stop().await;
     });
 }

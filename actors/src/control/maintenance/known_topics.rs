@@ -14,6 +14,7 @@ use polyraft_core::ids::NodeId;
 use polyraft_core::maintenance::proto::Recover;
 use polyraft_core::wire::registry_wire::RegistryBody;
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 use super::{Outcome, Refused, Unavailable, is_connected, lacks_version};
 use crate::control::{peer_registries, registry_client};
@@ -67,6 +68,17 @@ pub async fn check_survivor(parts: &NodeParts, survivor: NodeId, known: &Registr
         return Err(Refused(format!(
             "node {survivor} has the registry's survivor, which lacks changes of topics, and its release cannot take them over: install this release there, restart that node and plan again"
         )));
+    }
+    Ok(())
+}
+
+/// Release 0.1.2 may recover groups, but not the registry: it would drop the topics that other nodes have read.
+pub(super) async fn check_has_quorum(parts: &NodeParts) -> Outcome<()> {
+    let has_topics = parts.registry_view().newest().is_some_and(|it| it.topics().next().is_some());
+    let confirmed = timeout(registry_client::ANSWER_MAX, registry_client::follow(parts));
+    if has_topics && !confirmed.await.is_ok_and(|it| it.is_ok()) {
+        let why = "it runs a later release, which keeps changes of topics: plan and apply the recovery at this node";
+        return Err(Refused(why.into()));
     }
     Ok(())
 }

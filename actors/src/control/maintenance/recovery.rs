@@ -28,6 +28,9 @@ use crate::node::node_parts::NodeParts;
 use crate::runtime::mailbox::deliver_fact;
 
 pub(super) async fn give_up(parts: &NodeParts, call: &GiveUp) -> Outcome<()> {
+    if !call.keeps_topics {
+        known_topics::check_has_quorum(parts).await?;
+    }
     let all: BTreeSet<_> =
         call.directories.iter().map(|it| (NodeId::new(it.node), it.data)).collect();
     record(parts, all.iter().copied().filter(|(_, data)| *data != 0).collect()).await?;

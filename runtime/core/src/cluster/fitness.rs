@@ -38,6 +38,9 @@ const SLOWER_TIMES: u32 = 8;
 
 /// Long enough for the leadership to pass all other voters and return, and shorter than the alert waits.
 const FAILING_DUTY_SHOWN: Duration = Duration::from_secs(270);
+/// That time doubles up to here, if the duty fails again within [`FAILING_DUTY_RECALLED`] after its end.
+const FAILING_DUTY_SHOWN_MAX: Duration = Duration::from_secs(1_080);
+const FAILING_DUTY_RECALLED: Duration = Duration::from_secs(600);
 
 /// Groups that a heartbeat names as hung.
 pub const HUNG_GROUPS_MAX: usize = 4_096;
@@ -105,8 +108,8 @@ pub struct Conditions {
     peers: BTreeMap<NodeId, Peer>,
     given_up: BTreeSet<NodeId>,
     links: LinkHistory,
-    /// By kind, while that has [`Obstacle::FailingDuty`].
-    duty_failed_at: BTreeMap<String, Moment>,
+    /// By kind: when its duty has failed last, and for how long it has [`Obstacle::FailingDuty`] then.
+    duty_failed_at: BTreeMap<String, (Moment, Duration)>,
     election_timeout: Duration,
     /// The time of the last review.
     now: Moment,
@@ -197,7 +200,12 @@ impl Conditions {
 
     /// Sets [`Obstacle::FailingDuty`]. It ends by itself.
     pub fn note_failing_duty(&mut self, kind: &str) {
-        self.duty_failed_at.insert(kind.to_owned(), self.now);
+        let shown = match self.duty_failed_at.get(kind) {
+            Some(&(at, shown)) if self.now.since(at) < shown => shown,
+            Some(&(_, shown)) => FAILING_DUTY_SHOWN_MAX.min(2 * shown),
+            None => FAILING_DUTY_SHOWN,
+        };
+        self.duty_failed_at.insert(kind.to_owned(), (self.now, shown));
         self.set_obstacle(kind, Obstacle::FailingDuty, true);
     }
 
@@ -351,12 +359,12 @@ impl Conditions {
     }
 
     fn review_duties(&mut self) {
-        self.duty_failed_at.retain(|kind, at| {
-            let is_shown = self.now.since(*at) < FAILING_DUTY_SHOWN;
-            if !is_shown {
+        self.duty_failed_at.retain(|kind, (at, shown)| {
+            let age = self.now.since(*at);
+            if age >= *shown {
                 self.own.obstacles.remove(&(kind.clone(), Obstacle::FailingDuty));
             }
-            is_shown
+            age < *shown + FAILING_DUTY_RECALLED
         });
     }
 

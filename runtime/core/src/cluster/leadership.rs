@@ -106,6 +106,11 @@ impl Leadership {
     pub fn is_under_replicated(&self) -> bool {
         self.replicas.iter().any(|it| it.is_voter && it.state != SyncState::InSync)
     }
+
+    /// Whether a voter is not in sync, or there are fewer than `desired`, as after a recovery.
+    pub fn is_short_of(&self, desired: usize) -> bool {
+        self.is_under_replicated() || self.voters().count() < desired
+    }
 }
 
 /// How far each member of a group is, as its leader sees it now.

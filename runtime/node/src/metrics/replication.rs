@@ -116,7 +116,7 @@ fn shortfalls(registry: &Registry, group: GroupId, led: &Leadership) -> [u64; 4]
     let desired = registry.assignment(group).unwrap_or_default();
     let minimum = registry.partition_of(group).map_or(0, |(topic, _)| topic.min_in_sync());
     [
-        led.is_under_replicated().into(),
+        led.is_short_of(desired.voters.len()).into(),
         (led.in_sync().count() < usize::from(minimum)).into(),
         desired.leader.is_some_and(|node| node != led.leader).into(),
         desired.learners.iter().filter(|node| !led.is_in_sync(**node)).count() as u64,

@@ -183,6 +183,14 @@ impl Fitness<'_> {
         self.parts.registry_view().age()
     }
 
+    /// Whether the registry itself was [recovered](crate::recovery) within the last ten minutes. Ask after [`Node::read_metadata`](crate::Node::read_metadata).
+    ///
+    /// It may then lack a change that no survivor has read, such as a longer retention. Whatever deletes by a topic's settings
+    /// should wait, so that an operator can repeat the change. Below cluster version 14 the ten minutes begin anew at each start of this node.
+    pub fn is_just_recovered(self) -> bool {
+        self.parts.registry_view().is_just_recovered(self.time_ms())
+    }
+
     /// The wall time in milliseconds since the Unix epoch: this node's, or that of most nodes if it differs by more than 5 s.
     /// A step that no other node can confirm counts after ten minutes.
     pub fn time_ms(self) -> u64 {

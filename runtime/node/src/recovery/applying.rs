@@ -53,8 +53,8 @@ pub(super) async fn apply(node: &Node, plan: &RecoveryPlan) -> Outcome<RecoveryP
     let directories =
         directories.iter().map(|(id, data)| Directory { node: id.get(), data: *data }).collect();
     let alive = facts.alive.keys().copied().collect();
-    let refusing =
-        ask_all(node.parts(), &alive, Kind::GiveUp(GiveUp { directories }), |_| Some(())).await;
+    let give_up = Kind::GiveUp(GiveUp { directories, keeps_topics: true });
+    let refusing = ask_all(node.parts(), &alive, give_up, |_| Some(())).await;
     refusing.into_values().collect::<Outcome<()>>()?;
 
     // From here on no log of these groups grows.
@@ -104,6 +104,11 @@ async fn left_of(
     // Once the registry is recovered, the nodes' copies of it may have less than they had for the plan.
     left.required_versions =
         highest(left.required_versions.into_iter().chain(plan.required_versions.clone()));
+    if left.known_revision.is_some_and(|now| Some(now) < plan.known_revision) {
+        let why =
+            "nodes were restarted, and have forgotten changes of the registry: make a new plan";
+        return Err(Refused(why.into()));
+    }
     let planned: BTreeMap<_, _> = plan.groups.iter().map(|it| (it.group, &it.fate)).collect();
     let has_changed = |now: &&GroupRecovery| match (planned.get(&now.group), &now.fate) {
         (Some(Fate::Recovered(then)), Fate::Recovered(now)) => {

@@ -220,6 +220,7 @@ impl Facts {
         };
         let left_out =
             self.groups.iter().filter(is_left_out).map(|(it, _)| self.title(*it)).collect();
+        let known_revision = affected.contains(&REGISTRY_GROUP).then(|| self.registry.revision());
         let mut groups = Vec::new();
         for group in affected {
             let fate = fate(group, &self.groups[&group], &details)?;
@@ -236,6 +237,7 @@ impl Facts {
             groups,
             left_out,
             required_versions: self.required_versions.clone(),
+            known_revision,
         })
     }
 }

@@ -40,7 +40,7 @@ const FAILED_ROUNDS_MAX: u32 = 2;
 /// A call that has run this long has worked, and its error begins a new row. A shorter one may have waited for a time-out.
 const SOUND_RUN: Duration = Duration::from_secs(300);
 /// If the leadership comes back within this time after that, the failures alone suffice. One that is back sooner has failed everywhere.
-const RETURN_AFTER: Range<Duration> = Duration::from_secs(20)..Duration::from_secs(600);
+const RETURN_AFTER: Range<Duration> = Duration::from_secs(20)..Duration::from_secs(1_800);
 
 /// How often [`TopicHandle::lead_in_rounds`] calls a duty, and how long one call may take.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -92,7 +92,7 @@ impl TopicHandle {
     /// are included. A topic of this name that does not fit the handle gets no duties.
     ///
     /// After two failed rounds in a row, and 30 s since the first of them began, the node reports [`Obstacle::FailingDuty`] to all nodes, and the
-    /// next voter in sync gets the leadership. If the balancer brings it back, five errors suffice.
+    /// next voter in sync gets the leadership. If it comes back, five errors suffice, or one after 5 s.
     ///
     /// All duties run within this future, so they may borrow, and must not block.
     ///
@@ -250,7 +250,8 @@ impl TopicHandle {
                 .is_some_and(|at| RETURN_AFTER.contains(&failing_since.duration_since(at)));
             let enough = if has_rounds { FAILED_ROUNDS_MAX } else { FAILURES_MAX };
             let has_lasted = failures >= enough && failing_since.elapsed() >= FAILING_MAX;
-            if has_lasted || is_back && failures >= FAILURES_MAX {
+            let is_slow_round = has_rounds && began.elapsed() >= RETRY_PAUSE_MAX;
+            if has_lasted || is_back && (failures >= FAILURES_MAX || is_slow_round) {
                 duty.passed().insert(index, Instant::now());
                 self.pass_on(leader.group(), index).await;
                 failures = 0;

@@ -155,10 +155,9 @@ impl GroupState {
             outage: outage.as_ref().map(Outage::to_string),
             is_damaged: surveyed.is_some_and(|it| !it.damaged.is_empty())
                 || registry.is_disputed(group),
-            is_under_replicated: led
-                .as_ref()
-                .is_some_and(|led| led.is_under_replicated() || led.voters().any(is_bypassed))
-                || assignment.voters.len() < registry.voters_asked(group),
+            is_under_replicated: led.as_ref().is_some_and(|led| {
+                led.is_short_of(assignment.voters.len()) || led.voters().any(is_bypassed)
+            }) || assignment.voters.len() < registry.voters_asked(group),
             is_learner_behind: assignment.learners.iter().any(is_behind),
             is_moving: !registry.groups().get(&group)?.is_settled,
             is_misplaced: spread.is_some_and(|spread| !meets(registry, &assignment, spread)),

@@ -16,8 +16,6 @@ use crate::mutation::Mutation;
 const NUMBERS_SKIPPED: u64 = 1 << 32;
 /// Directories that are remembered for each node.
 const GIVEN_UP_MAX: usize = 16;
-/// How long after a recovery an operator may still repeat the changes that it has lost.
-const JUST_RECOVERED_MS: u64 = 600_000;
 
 /// What is left after the loss of a quorum.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -42,12 +40,10 @@ impl Registry {
         (self.backed_up_ms > 0).then_some(self.backed_up_ms)
     }
 
-    /// Whether the registry itself was recovered within ten minutes of `time_ms`, in milliseconds since the Unix epoch.
-    ///
-    /// It may then lack a change that no survivor has read, such as a longer retention. Whatever deletes by a topic's settings
-    /// should wait, so that an operator can repeat the change. Always false below cluster version 14, which stores no such time.
-    pub fn is_just_recovered(&self, time_ms: u64) -> bool {
-        self.recovered_ms != 0 && self.recovered_ms.abs_diff(time_ms) < JUST_RECOVERED_MS
+    /// How often the registry itself was recovered, and when last, in milliseconds since the Unix epoch. Only cluster version 14 stores that time.
+    #[doc(hidden)]
+    pub fn recoveries(&self) -> (u64, Option<u64>) {
+        (self.revision / NUMBERS_SKIPPED, (self.recovered_ms > 0).then_some(self.recovered_ms))
     }
 
     /// The data directories that recoveries have given up, each with its node.

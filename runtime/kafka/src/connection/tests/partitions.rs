@@ -161,8 +161,9 @@ async fn responses_are_small_while_slow_consumers_hold_the_memory() {
     }
     let (caller, mut held) = (crate::cluster::testing::caller(), Vec::new());
     while held.len() < 100 {
-        let fetched =
-            brokers.logs[0].fetch(&caller, 12, fetch(&[0], 4 << 20), std::future::pending()).await;
+        let fetched = brokers.logs[0]
+            .fetch((&caller, &Arc::default()), 12, fetch(&[0], 4 << 20), std::future::pending())
+            .await;
         held.push(fetched.memory);
     }
     assert_eq!(client.fetch(0, 4 << 20).await, Ok(vec![0, 1]));
@@ -188,6 +189,22 @@ async fn offsets_are_found_by_time_among_the_records_that_are_left() {
     assert_eq!(client.fetch(2, 1).await, Err(ErrorCode::OFFSET_OUT_OF_RANGE));
 }
 
+/// Each fetch but the first finds its records read ahead.
+#[tokio::test]
+async fn a_consumer_that_is_behind_gets_each_record_once_and_none_that_was_deleted() {
+    let brokers = Brokers::start(1, false, |it| it).await;
+    let mut client = brokers.lead(1, 0).await;
+    for _ in 0..100 {
+        client.produce(1, record(&[0; 10_000])).await.unwrap();
+    }
+    for offset in [0, 2, 4, 6, 3, 5] {
+        assert_eq!(client.fetch(offset, 25_000).await, Ok(vec![offset, offset + 1]));
+    }
+    assert_eq!(client.fetch(7, 15_000).await, Ok(vec![7]));
+    assert_eq!(client.delete_before(9).await, 9);
+    assert_eq!(client.fetch(8, 15_000).await, Err(ErrorCode::OFFSET_OUT_OF_RANGE));
+}
+
 #[tokio::test]
 async fn retention_holds_a_partition_at_its_size() {
     let brokers = Brokers::start(1, false, |it| it.setting("retention.bytes", "2000000")).await;
@@ -208,7 +225,7 @@ async fn retention_waits_after_a_recovery_of_the_registry() {
     let node = &brokers.broker(1).node;
     let plan = until(async || node.plan_recovery([2, 3].map(NodeId::new), []).await.ok()).await;
     node.recover(&plan).await.unwrap();
-    assert!(node.read_metadata().await.unwrap().is_just_recovered(node.fitness().time_ms()));
+    assert!(node.fitness().is_just_recovered());
     let first = until(async || client.produce(1, record(&[0; 500_000])).await.ok()).await;
     for _ in 0..20 {
         client.produce(1, record(&[0; 500_000])).await.unwrap();

@@ -369,16 +369,15 @@ fn entries_that_were_never_committed_hide_no_change_of_a_topic() {
 }
 
 #[test]
-fn deletions_wait_for_ten_minutes_after_a_recovery() {
+fn only_a_version_that_all_replicas_store_has_the_time_of_a_recovery() {
     for version in [WITH_BACKUPS, WITH_MACHINES] {
         let mut log = labelled(&["a"; 3]);
         log.apply(&Command::RaiseVersion { version, nodes: ids(&[1, 2, 3]) }).unwrap();
         let topic = create(&mut log, spec("t").voters(1), 3);
-        assert!(!log.registry().is_just_recovered(1));
         recover_with_late_partition(&mut log, &topic, None);
-        let waits = |ms| log.registry().is_just_recovered(ms);
-        assert_eq!(waits(RECOVERED_MS + 599_000), version == WITH_MACHINES);
-        assert!(!waits(RECOVERED_MS + 600_000));
-        assert!(!waits(RECOVERED_MS / 2), "a wrong clock must not stop deletions for years");
+        assert_eq!(
+            log.registry().recoveries(),
+            (1, (version == WITH_MACHINES).then_some(RECOVERED_MS))
+        );
     }
 }
