@@ -30,6 +30,8 @@ pub const DATAGRAM_BYTES: RangeInclusive<u16> = 1_200..=6_500;
 const STANDARD_DATAGRAM_BYTES: u16 = 1_452;
 /// How long a link keeps the smallest datagrams after it has lost larger ones. A burst of losses looks the same.
 const SEARCH_AGAIN_AFTER: Duration = Duration::from_secs(10);
+/// Between later searches, which find a path that has grown.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(60);
 /// Packets that one acknowledgement covers, and how long it waits for them. QUIC's default is two, and a packet that only
 /// acknowledges costs both nodes as much as one with messages.
 const ACK_PACKETS: u32 = 8;
@@ -193,6 +195,7 @@ impl QuicConfig {
         let idle = IdleTimeout::try_from(self.idle_timeout).expect("checked to be minutes at most");
         let mut mtu = MtuDiscoveryConfig::default();
         mtu.upper_bound(self.datagram_bytes_max).black_hole_cooldown(SEARCH_AGAIN_AFTER);
+        mtu.interval(SEARCH_INTERVAL);
         let mut acks = AckFrequencyConfig::default();
         acks.ack_eliciting_threshold(VarInt::from_u32(ACK_PACKETS - 1))
             .max_ack_delay(Some(ACK_DELAY_MAX));

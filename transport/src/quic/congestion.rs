@@ -19,6 +19,8 @@ const LONG_ROUND_TRIP: Duration = Duration::from_millis(5);
 const BYTES_PER_LOST_BYTE: u64 = 50;
 /// Losses are counted over the last one or two windows, but over this many datagrams at least.
 const COUNTED_DATAGRAMS: u64 = 256;
+/// The least window on a long path that has shown no congestion of late. From a collapsed one, CUBIC gains half a datagram in a round trip.
+const CALM_WINDOW_BYTES: u64 = 128 << 10;
 
 /// Makes the controller of each connection.
 pub(super) struct Congestion;
@@ -26,7 +28,7 @@ pub(super) struct Congestion;
 impl ControllerFactory for Congestion {
     fn build(self: Arc<Self>, now: Instant, datagram_bytes: u16) -> Box<dyn Controller> {
         let cubic = Arc::new(CubicConfig::default()).build(now, datagram_bytes);
-        Box::new(TolerantCubic { cubic, is_long: false, losses: Losses::new(datagram_bytes) })
+        Box::new(TolerantCubic::new(cubic, datagram_bytes))
     }
 }
 
@@ -34,6 +36,20 @@ struct TolerantCubic {
     cubic: Box<dyn Controller>,
     is_long: bool,
     losses: Losses,
+    /// Bytes that have yet to be acknowledged, without congestion, before the path counts as calm.
+    until_calm_bytes: u64,
+}
+
+impl TolerantCubic {
+    fn new(cubic: Box<dyn Controller>, datagram_bytes: u16) -> Self {
+        let until_calm_bytes = CALM_WINDOW_BYTES;
+        Self { cubic, is_long: false, losses: Losses::new(datagram_bytes), until_calm_bytes }
+    }
+
+    fn count_acknowledged(&mut self, bytes: u64) {
+        self.losses.count(bytes, 0, self.cubic.window());
+        self.until_calm_bytes = self.until_calm_bytes.saturating_sub(bytes);
+    }
 }
 
 /// The share of recent bytes that were lost.
@@ -74,7 +90,7 @@ impl Controller for TolerantCubic {
 
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, idle: bool, rtt: &RttEstimator) {
         self.is_long = rtt.min() >= LONG_ROUND_TRIP;
-        self.losses.count(bytes, 0, self.cubic.window());
+        self.count_acknowledged(bytes);
         self.cubic.on_ack(now, sent, bytes, idle, rtt);
     }
 
@@ -87,6 +103,7 @@ impl Controller for TolerantCubic {
         self.losses.count(0, lost, window);
         if !self.is_long || persists || is_ecn_mark || !self.losses.are_rare(window) {
             self.cubic.on_congestion_event(now, sent, persists, lost);
+            self.until_calm_bytes = CALM_WINDOW_BYTES;
         }
     }
 
@@ -96,7 +113,8 @@ impl Controller for TolerantCubic {
     }
 
     fn window(&self) -> u64 {
-        self.cubic.window()
+        let is_calm = self.is_long && self.until_calm_bytes == 0 && self.losses.are_rare(0);
+        self.cubic.window().max(if is_calm { CALM_WINDOW_BYTES } else { 0 })
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {
@@ -122,7 +140,7 @@ mod tests {
     fn slows_down(is_long: bool, (acknowledged, lost): (u64, u64), persists: bool) -> bool {
         let (began, bytes) = (Instant::now(), u64::from(DATAGRAM));
         let cubic = Arc::new(CubicConfig::default()).build(began, DATAGRAM);
-        let mut controller = TolerantCubic { cubic, is_long, losses: Losses::new(DATAGRAM) };
+        let mut controller = TolerantCubic { is_long, ..TolerantCubic::new(cubic, DATAGRAM) };
         let before = controller.window();
         (0..acknowledged).for_each(|_| controller.losses.count(bytes, 0, before));
         let later = began + Duration::from_secs(1);
@@ -142,6 +160,21 @@ mod tests {
         assert!(slows_down(true, (1_000_000, 11), false), "old acknowledgements must not count");
         assert!(slows_down(true, (1_000, 1), true));
         assert!(slows_down(true, (1_000, 0), false));
+    }
+
+    #[test]
+    fn a_collapsed_window_returns_once_a_long_path_is_calm() {
+        let (began, bytes) = (Instant::now(), u64::from(DATAGRAM));
+        let cubic = Arc::new(CubicConfig::default()).build(began, DATAGRAM);
+        let mut controller = TolerantCubic { is_long: true, ..TolerantCubic::new(cubic, DATAGRAM) };
+        for (second, persists, lost) in [(1, true, 1), (2, false, 40), (3, false, 0)] {
+            let now = began + Duration::from_secs(second);
+            controller.on_congestion_event(now, now, persists, lost * bytes);
+            controller.count_acknowledged(10 * bytes);
+            assert!(controller.window() < 10 * bytes, "after second {second}");
+            (0..4 * COUNTED_DATAGRAMS).for_each(|_| controller.count_acknowledged(bytes));
+            assert_eq!(controller.window(), CALM_WINDOW_BYTES);
+        }
     }
 
     #[test]
