@@ -151,22 +151,24 @@ impl Logs {
         }
         let room;
         (room, fetched.memory) = self.room(request.max_bytes, &unread);
-        let is_few = unread.len() <= read_ahead::PARTITIONS_MAX;
-        let behind = Vec::from_iter(unread.iter().filter(|it| is_few && it.is_behind()).cloned());
+        let behind = behind(&unread, room);
         fetched.read((&self.cluster, ahead), unread, room, version).await;
         behind.into_iter().for_each(|unread| self.read_ahead(ahead, unread, &fetched));
         fetched
     }
 
-    /// Begins the read that follows the records of `unread` in the response.
+    /// Begins the read that follows the records of `unread` in the response. It takes no batch above the limit, which is all that it is charged with.
     fn read_ahead(&self, ahead: &ReadAhead, unread: Unread, fetched: &Fetched) {
         let records = &fetched.response.responses[unread.at.0].partitions[unread.at.1].records;
-        let Some(offset) = records.as_deref().and_then(offset_after) else { return };
+        let within_limit = records.as_deref().filter(|it| it.len() <= unread.bytes_max);
+        let Some(offset) = within_limit.and_then(offset_after) else { return };
         if offset < unread.known.end {
             let (next, cluster) = (Unread { offset, ..unread }, self.cluster.clone());
             let wanted = next.wanted(next.bytes_max);
-            let read = async move { next.read(cluster, wanted.bytes_max, true).await.ok() };
-            ahead.begin(wanted, &self.ahead_memory, async { read.await.map(|it| it.1) });
+            ahead.begin(wanted, &self.ahead_memory, async move {
+                let (_, records) = next.read(cluster, wanted.bytes_max, false).await.ok()?;
+                (!records.is_empty()).then_some(records)
+            });
         }
     }
 
@@ -266,6 +268,16 @@ fn is_beyond_repair(cluster: &Cluster, partition: &Partition, place: Place) -> b
         || partition.group.status().configuration.members.len() == 1
 }
 
+/// The partitions to read ahead, each with the limit that it will have. None if that would depend on the others' records.
+fn behind(unread: &[Unread], room: usize) -> Vec<Unread> {
+    let limit = |it: &Unread| it.bytes_max.min(room);
+    if unread.len() > read_ahead::PARTITIONS_MAX || unread.iter().map(limit).sum::<usize>() > room {
+        return Vec::new();
+    }
+    let behind = unread.iter().filter(|it| it.is_behind());
+    behind.map(|it| Unread { bytes_max: limit(it), ..it.clone() }).collect()
+}
+
 fn offset_after(records: &[u8]) -> Option<i64> {
     batches(records).last().map(|(_, last)| last.last_offset() + 1)
 }
@@ -292,10 +304,8 @@ impl Unread {
         bytes_max: usize,
         at_least_one: bool,
     ) -> Result<(Answer, Bytes), ErrorCode> {
-        let fits =
-            |records: &Bytes| !records.is_empty() && (at_least_one || records.len() <= bytes_max);
         if self.is_behind()
-            && let Some(records) = ahead.take(self.wanted(bytes_max)).await.filter(fits)
+            && let Some(records) = ahead.take(self.wanted(bytes_max)).await
         {
             return Ok((self.known, records));
         }

@@ -1,6 +1,7 @@
 //! Producing and fetching.
 
 use super::*;
+use crate::log::read_ahead::Wanted;
 use crate::protocol::delete_records::*;
 use crate::protocol::init_producer_id::InitProducerIdRequest;
 use crate::protocol::list_offsets::*;
@@ -203,6 +204,25 @@ async fn a_consumer_that_is_behind_gets_each_record_once_and_none_that_was_delet
     assert_eq!(client.fetch(7, 15_000).await, Ok(vec![7]));
     assert_eq!(client.delete_before(9).await, 9);
     assert_eq!(client.fetch(8, 15_000).await, Err(ErrorCode::OFFSET_OUT_OF_RANGE));
+}
+
+#[tokio::test]
+async fn records_are_read_ahead_up_to_the_limit_of_their_fetch() {
+    let brokers = Brokers::start(1, false, |it| it).await;
+    let mut client = brokers.lead(1, 0).await;
+    for size in [10_000, 10_000, 90_000].into_iter().chain([10; 40]) {
+        client.produce(1, record(&vec![0; size])).await.unwrap();
+    }
+    let (node, caller) = (&brokers.broker(1).node, crate::cluster::testing::caller());
+    let group = node.metadata().partition(node.metadata().topic("t").unwrap(), 0).unwrap();
+    let epoch = client.offset_at(0).await.leader_epoch;
+    for (offset, is_read_ahead) in [(0, true), (1, false), (2, false)] {
+        let (ahead, request) =
+            (Arc::default(), FetchRequest { max_bytes: 15_000, ..fetch(&[offset], 1 << 20) });
+        brokers.logs[0].fetch((&caller, &ahead), 12, request, std::future::pending()).await;
+        let next = Wanted { group, epoch, offset: offset + 1, bytes_max: 15_000 };
+        assert_eq!(ahead.take(next).await.is_some(), is_read_ahead, "after offset {offset}");
+    }
 }
 
 #[tokio::test]
