@@ -356,15 +356,34 @@ fn deletions_wait_for_ten_minutes_after_a_recovery() {
     }
 }
 
+#[test]
+fn a_plan_names_the_survivors_of_an_earlier_release() {
+    simulate(async {
+        let rewrite = |from: NodeId, _, frame: Bytes| {
+            Some(if from.get() == 5 { as_of_earlier_release(frame) } else { frame })
+        };
+        let cluster = lose_settings(|options| options.rewrite = Arc::new(rewrite)).await;
+        let plan = cluster.node(4).api.plan_recovery((1..=3).map(NodeId::new), []).await.unwrap();
+        assert_eq!(plan.older_nodes, [5]);
+        cluster.stop().await;
+    });
+}
+
+/// A heartbeat then announces the cluster version before this release's.
+fn as_of_earlier_release(frame: Bytes) -> Bytes {
+    if !is_heartbeat_frame(&frame) {
+        return frame;
+    }
+    let heartbeat = HeartbeatFrame::decode(frame).expect("a node has encoded it");
+    HeartbeatFrame { version: WITH_MOMENTS, ..heartbeat }.encode()
+}
+
 /// Node 4 announces an earlier release, and hears of no later settings.
 #[test]
 fn a_survivor_that_cannot_take_over_later_settings_is_refused() {
     simulate(async {
         let rewrite = |from: NodeId, to: NodeId, frame: Bytes| {
-            if from.get() == 4 && is_heartbeat_frame(&frame) {
-                let frame = HeartbeatFrame::decode(frame).unwrap();
-                return Some(HeartbeatFrame { version: WITH_MOMENTS, ..frame }.encode());
-            }
+            let frame = if from.get() == 4 { as_of_earlier_release(frame) } else { frame };
             (to.get() != 4 || !frame.windows(8).any(|it| it == b"for ever")).then_some(frame)
         };
         let cluster = lose_settings(|options| options.rewrite = Arc::new(rewrite)).await;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use polyraft_actors::control::maintenance::positions::{ask_all, is_retired};
 use polyraft_actors::control::maintenance::{
-    Outcome, Refused, Unavailable, is_connected, known_topics,
+    Outcome, Refused, Unavailable, is_connected, known_topics, lacks_version,
 };
 use polyraft_actors::control::{registry_client, survey};
 use polyraft_actors::node::node_parts::NodeParts;
-use polyraft_core::cluster::cluster_version::WITH_BACKUPS;
+use polyraft_core::cluster::cluster_version::{WITH_BACKUPS, WITH_MACHINES};
 use polyraft_core::cluster::registry::{REGISTRY_GROUP, Registry};
 use polyraft_core::ids::{GroupId, NodeId, ReplicaId};
 use polyraft_core::maintenance::MaintenanceError;
@@ -221,6 +221,10 @@ impl Facts {
         let left_out =
             self.groups.iter().filter(is_left_out).map(|(it, _)| self.title(*it)).collect();
         let known_revision = affected.contains(&REGISTRY_GROUP).then(|| self.registry.revision());
+        let is_older = |id: &&NodeId| {
+            known_revision.is_some() && lacks_version(node.parts(), **id, WITH_MACHINES)
+        };
+        let older_nodes = self.alive.keys().filter(is_older).map(|id| id.get()).collect();
         let mut groups = Vec::new();
         for group in affected {
             let fate = fate(group, &self.groups[&group], &details)?;
@@ -237,6 +241,7 @@ impl Facts {
             groups,
             left_out,
             required_versions: self.required_versions.clone(),
+            older_nodes,
             known_revision,
         })
     }
