@@ -19,8 +19,8 @@ const LONG_ROUND_TRIP: Duration = Duration::from_millis(5);
 const BYTES_PER_LOST_BYTE: u64 = 50;
 /// Losses are counted over the last one or two windows, but over this many datagrams at least.
 const COUNTED_DATAGRAMS: u64 = 256;
-/// The least window on a long path that has shown no congestion of late. From a collapsed one, CUBIC gains half a datagram in a round trip.
-const CALM_WINDOW_BYTES: u64 = 128 << 10;
+/// Up to this window, a long path regains a quarter in each round trip. From a collapsed one, CUBIC gains half a datagram.
+const REGAINED_BYTES_MAX: u64 = 128 << 10;
 
 /// Makes the controller of each connection.
 pub(super) struct Congestion;
@@ -36,19 +36,27 @@ struct TolerantCubic {
     cubic: Box<dyn Controller>,
     is_long: bool,
     losses: Losses,
-    /// Bytes that have yet to be acknowledged, without congestion, before the path counts as calm.
-    until_calm_bytes: u64,
+    /// A second window, which counts if it is larger. It grows while losses are rare and no queue forms, and ends with any congestion.
+    regained_bytes: u64,
+    /// The shortest one since that. The connection's own may be that of an earlier route.
+    least_round_trip: Duration,
 }
 
 impl TolerantCubic {
     fn new(cubic: Box<dyn Controller>, datagram_bytes: u16) -> Self {
-        let until_calm_bytes = CALM_WINDOW_BYTES;
-        Self { cubic, is_long: false, losses: Losses::new(datagram_bytes), until_calm_bytes }
+        let losses = Losses::new(datagram_bytes);
+        Self { cubic, is_long: false, losses, regained_bytes: 0, least_round_trip: Duration::MAX }
     }
 
-    fn count_acknowledged(&mut self, bytes: u64) {
+    /// `idle`: the sender does not fill its window, which then shows nothing of the path.
+    fn count_acknowledged(&mut self, bytes: u64, round_trip: Duration, idle: bool) {
         self.losses.count(bytes, 0, self.cubic.window());
-        self.until_calm_bytes = self.until_calm_bytes.saturating_sub(bytes);
+        self.least_round_trip = self.least_round_trip.min(round_trip);
+        if round_trip > self.least_round_trip * 5 / 4 {
+            self.regained_bytes = self.regained_bytes.saturating_sub(bytes / 4);
+        } else if self.is_long && !idle && self.losses.are_rare(0) {
+            self.regained_bytes = REGAINED_BYTES_MAX.min(self.window() + bytes / 4);
+        }
     }
 }
 
@@ -90,7 +98,7 @@ impl Controller for TolerantCubic {
 
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, idle: bool, rtt: &RttEstimator) {
         self.is_long = rtt.min() >= LONG_ROUND_TRIP;
-        self.count_acknowledged(bytes);
+        self.count_acknowledged(bytes, rtt.get(), idle);
         self.cubic.on_ack(now, sent, bytes, idle, rtt);
     }
 
@@ -103,7 +111,7 @@ impl Controller for TolerantCubic {
         self.losses.count(0, lost, window);
         if !self.is_long || persists || is_ecn_mark || !self.losses.are_rare(window) {
             self.cubic.on_congestion_event(now, sent, persists, lost);
-            self.until_calm_bytes = CALM_WINDOW_BYTES;
+            (self.regained_bytes, self.least_round_trip) = (0, Duration::MAX);
         }
     }
 
@@ -113,8 +121,7 @@ impl Controller for TolerantCubic {
     }
 
     fn window(&self) -> u64 {
-        let is_calm = self.is_long && self.until_calm_bytes == 0 && self.losses.are_rare(0);
-        self.cubic.window().max(if is_calm { CALM_WINDOW_BYTES } else { 0 })
+        self.cubic.window().max(self.regained_bytes)
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {
@@ -162,19 +169,29 @@ mod tests {
         assert!(slows_down(true, (1_000, 0), false));
     }
 
-    #[test]
-    fn a_collapsed_window_returns_once_a_long_path_is_calm() {
+    /// The largest window in 30 round trips after a collapse, on a path of 80 ms that holds `path_bytes` and queues the rest.
+    fn regained_on(path_bytes: u64) -> u64 {
         let (began, bytes) = (Instant::now(), u64::from(DATAGRAM));
         let cubic = Arc::new(CubicConfig::default()).build(began, DATAGRAM);
         let mut controller = TolerantCubic { is_long: true, ..TolerantCubic::new(cubic, DATAGRAM) };
-        for (second, persists, lost) in [(1, true, 1), (2, false, 40), (3, false, 0)] {
-            let now = began + Duration::from_secs(second);
-            controller.on_congestion_event(now, now, persists, lost * bytes);
-            controller.count_acknowledged(10 * bytes);
-            assert!(controller.window() < 10 * bytes, "after second {second}");
-            (0..4 * COUNTED_DATAGRAMS).for_each(|_| controller.count_acknowledged(bytes));
-            assert_eq!(controller.window(), CALM_WINDOW_BYTES);
-        }
+        controller.count_acknowledged(bytes, LONG_ROUND_TRIP, false);
+        let later = began + Duration::from_secs(1);
+        controller.on_congestion_event(later, later, true, bytes);
+        let round = |_| {
+            let window = controller.window();
+            let round_trip = Duration::from_millis(80 * window.max(path_bytes) / path_bytes);
+            (0..window / bytes)
+                .for_each(|_| controller.count_acknowledged(bytes, round_trip, false));
+            window
+        };
+        (0..30).map(round).max().unwrap()
+    }
+
+    #[test]
+    fn a_collapsed_window_returns_as_far_as_the_path_holds_it() {
+        assert_eq!(regained_on(1 << 20), REGAINED_BYTES_MAX);
+        let narrow = regained_on(10_000);
+        assert!((10_000..16_000).contains(&narrow), "{narrow} bytes at 1 Mbit/s");
     }
 
     #[test]
