@@ -420,6 +420,33 @@ fn a_round_that_hangs_is_reported_after_a_minute_and_moves() {
 }
 
 #[test]
+fn a_leader_whose_rounds_succeed_again_stays_after_one_slow_failure() {
+    simulate(async {
+        let (cluster, nodes) = start().await;
+        let topics = ensure_everywhere(&nodes, stock(1).pin(0, [1, 2, 3].map(NodeId::new))).await;
+        sleep(DEADLINE).await;
+        let (hangs_left, done) = (Cell::new(2), Cell::new(0));
+        let duties =
+            topics[0].lead_in_rounds(Rounds::every(Duration::from_secs(1)), async |_, _| {
+                if hangs_left.replace(0.max(hangs_left.get() - 1)) > 0 {
+                    pending::<()>().await;
+                }
+                done.set(done.get() + 1);
+                Ok(())
+            });
+        let mut duties = std::pin::pin!(duties);
+        while done.get() == 0 {
+            tokio::time::timeout(Duration::from_secs(1), &mut duties).await.unwrap_err();
+        }
+        hangs_left.set(1);
+        tokio::time::timeout(Duration::from_secs(45), &mut duties).await.unwrap_err();
+        assert!(done.get() > 10, "{done:?}");
+        assert_eq!(nodes[1].fitness().obstacles("stock"), []);
+        cluster.stop().await;
+    });
+}
+
+#[test]
 fn slow_failures_between_sound_rounds_move_nothing() {
     simulate(async {
         let (cluster, nodes) = start().await;

@@ -67,7 +67,7 @@ struct Duty<D> {
     call: D,
     /// `None` for a duty that lasts until it is done.
     rounds: Option<Rounds>,
-    /// When that of each partition was last passed to another voter.
+    /// When that of each partition was last passed to another voter, unless it has succeeded here since.
     passed: Mutex<BTreeMap<u32, Instant>>,
 }
 
@@ -92,7 +92,7 @@ impl TopicHandle {
     /// are included. A topic of this name that does not fit the handle gets no duties.
     ///
     /// After two failed rounds in a row, and 30 s since the first of them began, the node reports [`Obstacle::FailingDuty`] to all nodes, and the
-    /// next voter in sync gets the leadership. If it comes back, five errors suffice, or one after 5 s.
+    /// next voter in sync gets the leadership. If it comes back and has no success, five errors suffice, or one after 5 s.
     ///
     /// All duties run within this future, so they may borrow, and must not block.
     ///
@@ -235,7 +235,10 @@ impl TopicHandle {
         loop {
             let began = Instant::now();
             let call = async { (duty.call)(leader.clone(), index).await };
-            let Err(error) = self.attempt(call, duty.rounds).await else { return };
+            let Err(error) = self.attempt(call, duty.rounds).await else {
+                duty.passed().remove(&index);
+                return;
+            };
             if began.elapsed() > RETRY_PAUSE_MAX {
                 pause = RETRY_PAUSE_MIN;
             }
