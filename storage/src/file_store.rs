@@ -10,6 +10,8 @@
 mod disk;
 mod memory;
 
+pub(crate) use disk::unless_absent;
+
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::{fmt, io};

@@ -23,6 +23,8 @@ pub(crate) struct ClusterHandle {
     pub registry_view: RegistryView,
     /// Whether no quorum has answered the reconciler's last read.
     pub is_registry_silent: AtomicBool,
+    /// Set once the view has the copy that an earlier process may have saved.
+    pub saved_registry_read: tokio::sync::OnceCell<()>,
     /// Whether the replicas that the node had at its start, or replaces, have voted.
     pub has_arrived: AtomicBool,
     /// Whether the program has asked for a registry.

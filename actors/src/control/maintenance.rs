@@ -9,7 +9,7 @@
 
 mod backup;
 pub mod comparison;
-pub mod known_topics;
+mod known_topics;
 pub mod moment;
 mod passes;
 pub mod positions;

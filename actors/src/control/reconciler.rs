@@ -40,7 +40,7 @@ pub use crate::control::steps::placement;
 use crate::control::{
     applied_entries, balancing, block_repair, caller_check, detour_reads, earlier_damage,
     entry_repair, first_nodes, full_replicas, holds, last_copy, leader_calls, peer_registries,
-    readiness, registry_client, repair, scrub, step_aside, survey, version_raise,
+    readiness, registry_client, repair, saved_registry, scrub, step_aside, survey, version_raise,
 };
 use crate::directory::router::GroupRouter;
 use crate::messages::group::GetProgress;
@@ -519,6 +519,7 @@ impl Actor for Reconciler {
         ctx.spawn(step_aside::watch_state_disk(self.parts.clone()).into_actor(self));
         ctx.spawn(detour_reads::run(self.parts.clone()).into_actor(self));
         ctx.spawn(peer_registries::run(self.parts.clone()).into_actor(self));
+        ctx.spawn(saved_registry::run(self.parts.clone()).into_actor(self));
     }
 }
 

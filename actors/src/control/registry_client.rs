@@ -36,7 +36,7 @@ use polyraft_core::wire::registry_wire::{RegistryBody, RegistryFrame};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::control::{first_nodes, survey};
+use crate::control::{first_nodes, saved_registry, survey};
 use crate::directory::GroupCell;
 use crate::directory::creation::{AskedBy, CreateAndStart};
 use crate::directory::router::GroupRouter;
@@ -190,8 +190,16 @@ pub(crate) async fn await_own(parts: &NodeParts) {
     }
 }
 
-/// Brings this node's view as far as its own replica.
+/// The revision of this node's replica; `None` without an answer. `known` keeps the answer short.
+pub(crate) async fn own_revision(parts: &NodeParts, known: &Registry) -> Option<u64> {
+    let position = Position { since: known.revision(), after: Bytes::new() };
+    let answer = read_own(parts, &position).await?;
+    if answer.is_empty() { Some(known.revision()) } else { codec::decode_revision(answer).ok() }
+}
+
+/// Brings this node's view as far as its saved copy and its own replica.
 pub(crate) async fn follow_own(parts: &NodeParts) -> Option<()> {
+    saved_registry::follow(parts).await;
     let view = parts.registry_view();
     let mut reader = Reader::new(view.newest().map_or(0, |known| known.revision()));
     while let Some(position) = reader.position() {

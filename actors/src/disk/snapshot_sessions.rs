@@ -215,3 +215,63 @@ fn unless_whole(error: StorageError, group: GroupId, store: &dyn StateSnapshots)
         false => error,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use bytes::Bytes;
+    use polyraft_core::ids::{LogIndex, NodeId, Term};
+    use polyraft_core::ports::Cut;
+
+    use super::*;
+
+    /// Every group has only this row.
+    struct OneRow(Bytes);
+
+    impl StateSnapshots for OneRow {
+        fn rows_after(
+            &self,
+            _: GroupId,
+            _: &[u8],
+            _: usize,
+        ) -> Result<(Vec<(Bytes, Bytes)>, bool), StorageError> {
+            Ok((vec![(self.0.clone(), Bytes::new())], true))
+        }
+
+        fn value_of(&self, _: GroupId, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+            Ok((self.0 == key).then(Bytes::new))
+        }
+
+        fn applied(&self, _: GroupId) -> Result<(LogIndex, Term), StorageError> {
+            Ok((LogIndex::new(1), Term::new(1)))
+        }
+
+        fn receive(&self, _: GroupId, _: &Chunk) -> Result<(), StorageError> {
+            unreachable!("it only gives snapshots")
+        }
+
+        fn install(&self, _: GroupId, _: &Cut) -> Result<(), StorageError> {
+            unreachable!("it only gives snapshots")
+        }
+
+        fn leftovers(&self) -> BTreeSet<GroupId> {
+            BTreeSet::new()
+        }
+
+        fn clear(&self, _: GroupId) -> Result<bool, StorageError> {
+            Ok(false)
+        }
+    }
+
+    #[test]
+    fn only_the_registry_gives_no_snapshot_with_the_mark_of_its_recovery() {
+        let begins = |group, key| {
+            let (id, first) = ((NodeId::new(2), 1), Some(FileEnds::default()));
+            SnapshotSessions::default().read(id, group, first, Moment::START, &OneRow(key)).is_ok()
+        };
+        assert!(!begins(REGISTRY_GROUP, Jump::mark_key()));
+        assert!(begins(REGISTRY_GROUP, "row".into()));
+        assert!(begins(GroupId::new(1), Jump::mark_key()));
+    }
+}

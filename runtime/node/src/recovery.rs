@@ -46,10 +46,6 @@ pub struct RecoveryPlan {
     /// records it again.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub required_versions: BTreeMap<u64, u32>,
-    /// If the registry is recovered: the surviving nodes that run release 0.1.2. Changes of topics that only they have read may be lost,
-    /// and their retention does not wait afterwards.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub older_nodes: Vec<u64>,
     /// If the registry is recovered: the newest revision that a survivor has read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     known_revision: Option<u64>,

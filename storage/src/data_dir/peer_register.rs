@@ -3,6 +3,7 @@
 //! ```text
 //! DIR/peers/ID      data, incarnation, boot, sequence, checksum; replaced atomically
 //! DIR/peers/given-up   the directories that recoveries have given up
+//! DIR/peers/registry   the registry as peers gave it, while that has no quorum
 //! ```
 //!
 //! Promise: a peer's first mark is durable before it is admitted; without its file a peer is met for
@@ -21,14 +22,17 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use polyraft_core::cluster::peer_data::{
     DataMark, ForeignData, Hello, PeerRegister, Replacement, Seen, Starts,
 };
+use polyraft_core::crc;
 use polyraft_core::failpoint::{self, Step};
 use polyraft_core::ids::NodeId;
 
 use crate::data_dir::identity::{IdentityError, load_file};
 use crate::data_dir::small_file::{replace_file, with_sum, without_sum};
 use crate::data_dir::{bootstrap_file, cluster_file, starts_file};
+use crate::file_store::unless_absent;
 
 const GIVEN_UP_FILE: &str = "peers/given-up";
+const REGISTRY_FILE: &str = "registry";
 
 /// The register in a data directory.
 #[derive(Debug)]
@@ -215,6 +219,24 @@ impl PeerRegister for FilePeerRegister {
         self.given_up.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    fn save_registry(&self, copy: Option<&[u8]>) -> io::Result<()> {
+        let Some(copy) = copy else {
+            let removed = fs::remove_file(self.dir.join(REGISTRY_FILE));
+            return unless_absent(removed).map(drop);
+        };
+        fs::create_dir_all(&self.dir)?;
+        replace_file(&self.dir, REGISTRY_FILE, &[copy, &crc::of(copy).to_le_bytes()].concat())
+    }
+
+    fn saved_registry(&self) -> io::Result<Option<Vec<u8>>> {
+        let path = self.dir.join(REGISTRY_FILE);
+        let Some(bytes) = unless_absent(fs::read(&path))? else { return Ok(None) };
+        match bytes.split_last_chunk() {
+            Some((copy, sum)) if *sum == crc::of(copy).to_le_bytes() => Ok(Some(copy.to_vec())),
+            _ => Err(io::Error::new(io::ErrorKind::InvalidData, Damaged { path })),
+        }
+    }
+
     fn starts(&self) -> Starts {
         self.starts.clone()
     }
@@ -342,6 +364,22 @@ mod tests {
         start(1).give_up(&[(peer, 7)].into()).unwrap();
         assert!(matches!(start(2).admit(peer, &mark(7, 1, 10)), Err(ForeignData::GivenUp)));
         start(3).admit(peer, &mark(8, 1, 10)).expect("it is another directory");
+    }
+
+    #[test]
+    fn a_copy_of_the_registry_is_checked_and_can_be_deleted() {
+        let dir = tempfile::tempdir().unwrap();
+        let register = || FilePeerRegister::new(dir.path());
+        register().save_registry(None).unwrap();
+        register().save_registry(Some(b"topics")).unwrap();
+        assert_eq!(register().saved_registry().unwrap().unwrap(), b"topics");
+        for damaged in [&b""[..], b"topics1234"] {
+            fs::write(dir.path().join("peers/registry"), damaged).unwrap();
+            let error = register().saved_registry().unwrap_err().to_string();
+            assert!(error.ends_with("peers/registry is damaged"), "{error}");
+        }
+        register().save_registry(None).unwrap();
+        assert_eq!(register().saved_registry().unwrap(), None);
     }
 
     #[test]

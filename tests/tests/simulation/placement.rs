@@ -5,9 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use polyraft::{
-    Change, MetadataError, NodeId, Placement, ProposeError, REGISTRY_GROUP, Topic, TopicSpec,
+    Change, MetadataError, NodeId, Placement, ProposeError, REGISTRY_GROUP, Registry, Topic,
+    TopicSpec,
 };
+use polyraft_actors::control::maintenance;
 use polyraft_core::cluster::cluster_version::WITH_MOMENTS;
+use polyraft_core::maintenance::proto::call::Kind;
 use polyraft_core::wire::heartbeat_wire::{HeartbeatFrame, is_heartbeat_frame};
 use polyraft_tests::harness::ledger::command;
 use polyraft_tests::harness::memory_node::{
@@ -229,16 +232,7 @@ fn a_recovery_keeps_the_changes_of_topics_that_any_survivor_has_read() {
         node.delete_topic(deleted.id(), deleted.epoch()).await.unwrap();
         node.create_topic(spec("n")).await.unwrap();
         drop(node);
-        for id in 1..=2 {
-            cluster.crash_node(id).await;
-        }
-        let [fourth, fifth] = remains;
-        tokio::time::sleep(DEADLINE).await;
-        cluster.restart(5, fifth);
-        tokio::time::sleep(DEADLINE).await;
-        cluster.crash_node(3).await;
-        cluster.restart(4, fourth);
-        tokio::time::sleep(DEADLINE).await;
+        leave_to_fifth(&mut cluster, remains).await;
         let survivor = &cluster.node(4).api;
         let plan = survivor.plan_recovery((1..=3).map(NodeId::new), []).await.unwrap();
         survivor.recover(&plan).await.unwrap();
@@ -268,7 +262,7 @@ async fn lose_settings(options: impl FnOnce(&mut MemoryOptions)) -> MemoryCluste
     let specs = (0..80).map(|number| spec(&format!("t{number}")).pin(0, pins));
     let topics = node.create_topics(Vec::from_iter(specs)).await.expect("all nodes run");
     tokio::time::sleep(DEADLINE).await;
-    let [fourth, fifth] = [cluster.crash_node(4).await, cluster.crash_node(5).await];
+    let remains = [cluster.crash_node(4).await, cluster.crash_node(5).await];
     for topic in topics {
         let mut config = topic.config().clone();
         config.settings.insert("retention".into(), "for ever".into());
@@ -276,6 +270,12 @@ async fn lose_settings(options: impl FnOnce(&mut MemoryOptions)) -> MemoryCluste
         node.alter_topic(topic.id(), topic.epoch(), config).await.expect("a quorum runs");
     }
     drop(node);
+    leave_to_fifth(&mut cluster, remains).await;
+    cluster
+}
+
+/// Nodes 4 and 5 are down. Node 5 returns to read what node 3 knows, when that has no quorum any more. Node 4 returns after node 3's end.
+async fn leave_to_fifth(cluster: &mut MemoryCluster, [fourth, fifth]: [NodeRemains; 2]) {
     for id in 1..=2 {
         cluster.crash_node(id).await;
     }
@@ -285,7 +285,12 @@ async fn lose_settings(options: impl FnOnce(&mut MemoryOptions)) -> MemoryCluste
     cluster.crash_node(3).await;
     cluster.restart(4, fourth);
     tokio::time::sleep(DEADLINE).await;
-    cluster
+}
+
+fn later_topics(registry: &Registry) -> usize {
+    let is_later =
+        |it: &&Topic| it.config().settings.contains_key("retention") && it.min_in_sync() == 3;
+    registry.topics().filter(is_later).count()
 }
 
 #[test]
@@ -300,16 +305,30 @@ fn a_recovered_registry_never_shows_older_settings_than_a_survivor_has_read() {
             () = wait_until("the registry", DEADLINE, is_recovered) => {}
             outcome = survivor.recover(&plan) => panic!("it must be interrupted: {outcome:?}"),
         }
-        let is_later =
-            |it: &&Topic| it.config().settings.contains_key("retention") && it.min_in_sync() == 3;
-        assert_eq!(survivor.metadata().topics().filter(is_later).count(), 80);
+        assert_eq!(later_topics(&survivor.metadata()), 80);
         survivor.recover(&plan).await.unwrap();
         tokio::time::sleep(DEADLINE).await;
         let registry = cluster.node(5).api.read_metadata().await.unwrap();
-        assert_eq!(
-            (registry.version(), registry.topics().filter(is_later).count()),
-            (WITH_MOMENTS, 80)
-        );
+        assert_eq!((registry.version(), later_topics(&registry)), (WITH_MOMENTS, 80));
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn survivors_keep_the_settings_that_they_have_read_across_a_restart() {
+    simulate(async {
+        let mut cluster = lose_settings(|_| ()).await;
+        let remains = [(4, cluster.crash_node(4).await), (5, cluster.crash_node(5).await)];
+        let records = remains.each_ref().map(|(_, remains)| remains.records.clone());
+        records[0].lock().registry = None;
+        remains.into_iter().for_each(|(id, remains)| cluster.restart(id, remains));
+        tokio::time::sleep(DEADLINE).await;
+        let survivor = &cluster.node(4).api;
+        let plan = survivor.plan_recovery((1..=3).map(NodeId::new), []).await.unwrap();
+        survivor.recover(&plan).await.unwrap();
+        assert_eq!(later_topics(&survivor.read_metadata().await.unwrap()), 80);
+        tokio::time::sleep(DEADLINE).await;
+        assert!(records.iter().all(|it| it.lock().registry.is_none()), "a quorum has them");
         cluster.stop().await;
     });
 }
@@ -320,7 +339,10 @@ fn a_plan_is_refused_once_the_survivors_have_forgotten_its_changes() {
         let mut cluster = lose_settings(|_| ()).await;
         let plan = cluster.node(4).api.plan_recovery((1..=3).map(NodeId::new), []).await.unwrap();
         let remains = [(4, cluster.crash_node(4).await), (5, cluster.crash_node(5).await)];
-        remains.into_iter().for_each(|(id, remains)| cluster.restart(id, remains));
+        for (id, remains) in remains {
+            remains.records.lock().registry = Some(b"damaged".into());
+            cluster.restart(id, remains);
+        }
         tokio::time::sleep(DEADLINE).await;
         let why = cluster.node(4).api.recover(&plan).await.unwrap_err().to_string();
         assert!(why.contains("have forgotten changes"), "{why}");
@@ -357,14 +379,15 @@ fn deletions_wait_for_ten_minutes_after_a_recovery() {
 }
 
 #[test]
-fn a_plan_names_the_survivors_of_an_earlier_release() {
+fn a_registry_with_topics_is_not_recovered_beside_an_earlier_release() {
     simulate(async {
         let rewrite = |from: NodeId, _, frame: Bytes| {
             Some(if from.get() == 5 { as_of_earlier_release(frame) } else { frame })
         };
         let cluster = lose_settings(|options| options.rewrite = Arc::new(rewrite)).await;
-        let plan = cluster.node(4).api.plan_recovery((1..=3).map(NodeId::new), []).await.unwrap();
-        assert_eq!(plan.older_nodes, [5]);
+        let planned = cluster.node(4).api.plan_recovery((1..=3).map(NodeId::new), []).await;
+        let why = planned.unwrap_err().to_string();
+        assert!(why.contains("an earlier release runs on nodes [5]"), "{why}");
         cluster.stop().await;
     });
 }
@@ -378,18 +401,22 @@ fn as_of_earlier_release(frame: Bytes) -> Bytes {
     HeartbeatFrame { version: WITH_MOMENTS, ..heartbeat }.encode()
 }
 
-/// Node 4 announces an earlier release, and hears of no later settings.
+/// Its first step is the call `GiveUp`, without `keeps_topics`.
 #[test]
-fn a_survivor_that_cannot_take_over_later_settings_is_refused() {
+fn an_earlier_release_may_recover_groups_but_no_registry_with_topics() {
     simulate(async {
-        let rewrite = |from: NodeId, to: NodeId, frame: Bytes| {
-            let frame = if from.get() == 4 { as_of_earlier_release(frame) } else { frame };
-            (to.get() != 4 || !frame.windows(8).any(|it| it == b"for ever")).then_some(frame)
-        };
-        let cluster = lose_settings(|options| options.rewrite = Arc::new(rewrite)).await;
-        let planned = cluster.node(5).api.plan_recovery((1..=3).map(NodeId::new), []).await;
-        let why = planned.unwrap_err().to_string();
-        assert!(why.contains("install this release there"), "{why}");
+        let mut cluster = start("aaa").await;
+        cluster.node(1).api.create_topic(spec("t")).await.unwrap();
+        let parts = cluster.node(1).parts.clone();
+        let give_up =
+            || maintenance::call(&parts, NodeId::new(1), Kind::GiveUp(Default::default()));
+        give_up().await.unwrap();
+        for id in [2, 3] {
+            cluster.crash_node(id).await;
+        }
+        tokio::time::sleep(DEADLINE).await;
+        let why = give_up().await.unwrap_err().to_string();
+        assert!(why.contains("plan and apply the recovery at this node"), "{why}");
         cluster.stop().await;
     });
 }

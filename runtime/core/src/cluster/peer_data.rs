@@ -202,6 +202,22 @@ pub trait PeerRegister: Send + Sync + 'static {
         BTreeSet::new()
     }
 
+    /// Keeps an encoded copy of the registry that peers have given this node, or deletes it for `None`. May block for a sync.
+    ///
+    /// # Errors
+    /// What the disk said; the old or the new copy is there.
+    fn save_registry(&self, _copy: Option<&[u8]>) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// That copy, if there is one. May block.
+    ///
+    /// # Errors
+    /// It is damaged, or cannot be read.
+    fn saved_registry(&self) -> io::Result<Option<Vec<u8>>> {
+        Ok(None)
+    }
+
     /// What is known of a peer's data. May block.
     fn seen(&self, _: NodeId) -> Option<Seen> {
         None

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use polyraft_actors::control::maintenance::positions::{ask_all, is_retired};
 use polyraft_actors::control::maintenance::{
-    Outcome, Refused, Unavailable, is_connected, known_topics, lacks_version,
+    Outcome, Refused, Unavailable, is_connected, lacks_version,
 };
 use polyraft_actors::control::{registry_client, survey};
 use polyraft_actors::node::node_parts::NodeParts;
@@ -198,6 +198,20 @@ impl Facts {
         Ok(candidates)
     }
 
+    /// A node of release 0.1.2 neither passes on the topics that it has read nor takes them over, and its retention does not wait.
+    fn check_releases(&self, parts: &NodeParts) -> Outcome<()> {
+        let older = self.alive.keys().filter(|id| lacks_version(parts, **id, WITH_MACHINES));
+        let older = Vec::from_iter(older.map(NodeId::to_string));
+        if older.is_empty() || self.registry.topics().next().is_none() {
+            return Ok(());
+        }
+        Err(Refused(format!(
+            "an earlier release runs on nodes [{}], and might delete records by an older retention: note what `polyraft topic describe` \
+             says there, install this release on them, and plan again",
+            older.join(", ")
+        )))
+    }
+
     pub async fn plan(&self, node: &Node, only: &[String]) -> Outcome<RecoveryPlan> {
         let affected = self.affected(only)?;
         let survey = Survey {
@@ -221,17 +235,12 @@ impl Facts {
         let left_out =
             self.groups.iter().filter(is_left_out).map(|(it, _)| self.title(*it)).collect();
         let known_revision = affected.contains(&REGISTRY_GROUP).then(|| self.registry.revision());
-        let is_older = |id: &&NodeId| {
-            known_revision.is_some() && lacks_version(node.parts(), **id, WITH_MACHINES)
-        };
-        let older_nodes = self.alive.keys().filter(is_older).map(|id| id.get()).collect();
+        if known_revision.is_some() {
+            self.check_releases(node.parts())?;
+        }
         let mut groups = Vec::new();
         for group in affected {
             let fate = fate(group, &self.groups[&group], &details)?;
-            if let (REGISTRY_GROUP, Fate::Recovered(survivor)) = (group, &fate) {
-                let survivor = NodeId::new(survivor.node);
-                known_topics::check_survivor(node.parts(), survivor, &self.registry).await?;
-            }
             groups.push(GroupRecovery { group: group.get(), title: self.title(group), fate });
         }
         Ok(RecoveryPlan {
@@ -241,7 +250,6 @@ impl Facts {
             groups,
             left_out,
             required_versions: self.required_versions.clone(),
-            older_nodes,
             known_revision,
         })
     }

@@ -1,7 +1,7 @@
 //! Producing and fetching.
 
 use super::*;
-use crate::log::read_ahead::Wanted;
+use crate::log::read_ahead::{ReadAhead, Wanted};
 use crate::protocol::delete_records::*;
 use crate::protocol::init_producer_id::InitProducerIdRequest;
 use crate::protocol::list_offsets::*;
@@ -226,6 +226,26 @@ async fn records_are_read_ahead_up_to_the_limit_of_their_fetch() {
 }
 
 #[tokio::test]
+async fn a_fetch_takes_what_was_read_ahead() {
+    let brokers = Brokers::start(1, false, |it| it).await;
+    let mut client = brokers.lead(1, 0).await;
+    for size in [10_000, 10_000].into_iter().chain([1_000; 40]) {
+        client.produce(1, record(&vec![0; size])).await.unwrap();
+    }
+    let (node, caller) = (&brokers.broker(1).node, crate::cluster::testing::caller());
+    let group = node.metadata().partition(node.metadata().topic("t").unwrap(), 0).unwrap();
+    let epoch = client.offset_at(0).await.leader_epoch;
+    let (ahead, memory) =
+        (Arc::<ReadAhead>::default(), Arc::new(tokio::sync::Semaphore::new(15_000)));
+    let marked = record(b"read ahead");
+    let wanted = Wanted { group, epoch, offset: 0, bytes_max: 15_000 };
+    ahead.begin(wanted, &memory, std::future::ready(Some(marked.clone())));
+    let request = FetchRequest { max_bytes: 15_000, ..fetch(&[0], 1 << 20) };
+    let fetched = brokers.logs[0].fetch((&caller, &ahead), 12, request, std::future::pending());
+    assert_eq!(fetched.await.response.responses[0].partitions[0].records, Some(marked));
+}
+
+#[tokio::test]
 async fn retention_holds_a_partition_at_its_size() {
     let brokers = Brokers::start(1, false, |it| it.setting("retention.bytes", "2000000")).await;
     let mut client = brokers.lead(1, 0).await;
@@ -237,7 +257,7 @@ async fn retention_holds_a_partition_at_its_size() {
 }
 
 #[tokio::test]
-async fn retention_waits_after_a_recovery_of_the_registry() {
+async fn retention_waits_after_a_recovery_of_the_registry_unless_a_disk_is_full() {
     let shape = |it: TopicSpec| it.setting("retention.bytes", "2000000");
     let brokers = Brokers::start(3, false, shape).await;
     let mut client = brokers.lead(1, 0).await;
@@ -253,6 +273,8 @@ async fn retention_waits_after_a_recovery_of_the_registry() {
     // Three sweeps.
     tokio::time::sleep(Duration::from_secs(3)).await;
     assert_eq!(client.fetch(first, 1).await, Ok(vec![first]));
+    brokers.broker(1).set_full(true);
+    until(async || (client.offset_at(-2).await.offset > first).then_some(())).await;
 }
 
 #[tokio::test]

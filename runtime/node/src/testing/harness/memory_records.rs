@@ -29,6 +29,8 @@ pub struct Kept {
     pub newcomers: BTreeMap<NodeId, Replacement>,
     /// Directories that recoveries have given up.
     pub given_up: BTreeSet<(NodeId, u64)>,
+    /// The copy of the registry from a time without its quorum.
+    pub registry: Option<Vec<u8>>,
     /// Whether the node has bootstrapped or joined a cluster since it started.
     pub has_bootstrapped: bool,
 }
@@ -76,6 +78,15 @@ impl PeerRegister for Records {
 
     fn given_up(&self) -> BTreeSet<(NodeId, u64)> {
         self.lock().given_up.clone()
+    }
+
+    fn save_registry(&self, copy: Option<&[u8]>) -> io::Result<()> {
+        self.lock().registry = copy.map(Vec::from);
+        Ok(())
+    }
+
+    fn saved_registry(&self) -> io::Result<Option<Vec<u8>>> {
+        Ok(self.lock().registry.clone())
     }
 
     fn seen(&self, peer: NodeId) -> Option<Seen> {

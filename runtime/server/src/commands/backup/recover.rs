@@ -160,14 +160,6 @@ fn described(plan: &RecoveryPlan) -> String {
             "it is not named, and stays down, but its data on the dead nodes is GIVEN UP too";
         let _ = writeln!(notes, "{}: {what}", title.escape_debug());
     }
-    if !plan.older_nodes.is_empty() {
-        let _ = writeln!(
-            notes,
-            "(registry): an earlier release runs on {}, where an older retention may DELETE records at once. \
-             Note what `topic describe` says there, install this release, and plan again",
-            wording::nodes(&plan.older_nodes)
-        );
-    }
     let dead = match Vec::from_iter(plan.dead.keys().copied()) {
         dead if dead.is_empty() => String::new(),
         dead => format!(" without the data of {}", wording::nodes(&dead)),
