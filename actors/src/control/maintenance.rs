@@ -9,7 +9,7 @@
 
 mod backup;
 pub mod comparison;
-mod known_topics;
+pub mod known_topics;
 pub mod moment;
 mod passes;
 pub mod positions;

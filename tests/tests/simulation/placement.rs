@@ -276,6 +276,7 @@ async fn lose_settings(options: impl FnOnce(&mut MemoryOptions)) -> MemoryCluste
 
 /// Nodes 4 and 5 are down. Node 5 returns to read what node 3 knows, when that has no quorum any more. Node 4 returns after node 3's end.
 async fn leave_to_fifth(cluster: &mut MemoryCluster, [fourth, fifth]: [NodeRemains; 2]) {
+    fifth.records.lock().registry_failures = 3;
     for id in 1..=2 {
         cluster.crash_node(id).await;
     }
@@ -334,15 +335,37 @@ fn survivors_keep_the_settings_that_they_have_read_across_a_restart() {
 }
 
 #[test]
+fn a_recovery_takes_the_settings_of_a_survivor_that_has_only_just_returned() {
+    simulate(async {
+        let mut cluster = lose_settings(|_| ()).await;
+        let [fourth, fifth] = [cluster.crash_node(4).await, cluster.crash_node(5).await];
+        fourth.records.lock().registry = None;
+        cluster.restart(4, fourth);
+        tokio::time::sleep(DEADLINE).await;
+        cluster.restart(5, fifth);
+        let survivor = &cluster.node(4).api;
+        let plan = loop {
+            match survivor.plan_recovery((1..=3).map(NodeId::new), []).await {
+                Ok(plan) => break plan,
+                Err(_) => tokio::time::sleep(Duration::from_millis(1)).await,
+            }
+        };
+        survivor.recover(&plan).await.unwrap();
+        assert_eq!(later_topics(&survivor.read_metadata().await.unwrap()), 80);
+        cluster.stop().await;
+    });
+}
+
+#[test]
 fn a_plan_is_refused_once_the_survivors_have_forgotten_its_changes() {
     simulate(async {
         let mut cluster = lose_settings(|_| ()).await;
         let plan = cluster.node(4).api.plan_recovery((1..=3).map(NodeId::new), []).await.unwrap();
         let remains = [(4, cluster.crash_node(4).await), (5, cluster.crash_node(5).await)];
-        for (id, remains) in remains {
-            remains.records.lock().registry = Some(b"damaged".into());
-            cluster.restart(id, remains);
-        }
+        let [fourth, fifth] = remains.each_ref().map(|(_, remains)| &remains.records);
+        let foreign = fifth.lock().registry.replace(b"damaged".into());
+        fourth.lock().registry = foreign;
+        remains.into_iter().for_each(|(id, remains)| cluster.restart(id, remains));
         tokio::time::sleep(DEADLINE).await;
         let why = cluster.node(4).api.recover(&plan).await.unwrap_err().to_string();
         assert!(why.contains("have forgotten changes"), "{why}");

@@ -5,8 +5,10 @@
 //! Promise: no revision of the recovered registry has older settings than those. An old retention would delete data.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
+use polyraft_core::cluster::cluster_version::WITH_SESSIONS;
 use polyraft_core::cluster::registry::{Command, KnownTopics, Registry, codec};
 use polyraft_core::maintenance::proto::Recover;
 use tokio::task::JoinSet;
@@ -28,16 +30,29 @@ pub(super) async fn add_to(parts: &Arc<NodeParts>, call: &Recover) -> Outcome<By
     Ok(codec::encode_command(&Command::Recover(recovery)))
 }
 
-/// This node's copy of the registry, once that has `revision`.
-async fn at_least(parts: &Arc<NodeParts>, revision: u64) -> Outcome<Arc<Registry>> {
-    let newest = || parts.registry_view().newest().filter(|it| it.revision() >= revision);
+/// Brings this node's copy of the registry as far as any peer's, unless a quorum answers.
+pub async fn read_peers(parts: &Arc<NodeParts>) {
+    let is_confirmed = parts.registry_view().age().is_some()
+        && !parts.slots.cluster.is_registry_silent.load(Relaxed);
+    if !is_confirmed && parts.cluster_version() >= WITH_SESSIONS {
+        read_peers_until(parts, || false).await;
+    }
+}
+
+async fn read_peers_until(parts: &Arc<NodeParts>, is_enough: impl Fn() -> bool) {
     let mut asked = JoinSet::new();
     let peers = parts.peers().into_iter().filter(|peer| is_connected(parts, *peer));
-    for peer in peers.filter(|_| newest().is_none()) {
+    for peer in peers.filter(|_| !is_enough()) {
         let parts = parts.clone();
         asked.spawn(async move { peer_registries::follow(&parts, peer).await });
     }
-    while newest().is_none() && asked.join_next().await.is_some() {}
+    while !is_enough() && asked.join_next().await.is_some() {}
+}
+
+/// This node's copy of the registry, once that has `revision`.
+async fn at_least(parts: &Arc<NodeParts>, revision: u64) -> Outcome<Arc<Registry>> {
+    let newest = || parts.registry_view().newest().filter(|it| it.revision() >= revision);
+    read_peers_until(parts, || newest().is_some()).await;
     newest().ok_or_else(|| {
         Unavailable(format!("no node has given it revision {revision} of the registry: to go on without those changes, plan and apply at that node"))
     })

@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use polyraft_actors::control::maintenance::positions::{ask_all, is_retired};
 use polyraft_actors::control::maintenance::{
-    Outcome, Refused, Unavailable, is_connected, lacks_version,
+    Outcome, Refused, Unavailable, is_connected, known_topics, lacks_version,
 };
 use polyraft_actors::control::{registry_client, survey};
 use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_core::cluster::cluster_version::{WITH_BACKUPS, WITH_MACHINES};
 use polyraft_core::cluster::registry::{REGISTRY_GROUP, Registry};
+use polyraft_core::cluster::topic::PartitionName;
 use polyraft_core::ids::{GroupId, NodeId, ReplicaId};
 use polyraft_core::maintenance::MaintenanceError;
 use polyraft_core::maintenance::proto::call::Kind;
@@ -67,6 +68,7 @@ impl Facts {
                 node.id()
             )));
         }
+        known_topics::read_peers(parts).await;
         let health = survey::survey(parts).await;
         let (registry, known) = (health.registry.unwrap_or_default(), health.nodes);
         if let Some(unknown) = dead.keys().find(|it| !known.contains_key(&NodeId::new(**it))) {
@@ -202,12 +204,15 @@ impl Facts {
     fn check_releases(&self, parts: &NodeParts) -> Outcome<()> {
         let older = self.alive.keys().filter(|id| lacks_version(parts, **id, WITH_MACHINES));
         let older = Vec::from_iter(older.map(NodeId::to_string));
-        if older.is_empty() || self.registry.topics().next().is_none() {
+        let is_partition = |group: &GroupId| PartitionName::parse(&self.name(*group)).is_some();
+        let has_topics =
+            self.registry.topics().next().is_some() || self.groups.keys().any(is_partition);
+        if older.is_empty() || !has_topics {
             return Ok(());
         }
         Err(Refused(format!(
             "an earlier release runs on nodes [{}], and might delete records by an older retention: note what `polyraft topic describe` \
-             says there, install this release on them, and plan again",
+             says there, install this release on them, plan again, and repeat those settings within ten minutes after the recovery",
             older.join(", ")
         )))
     }

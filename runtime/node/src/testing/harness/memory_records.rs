@@ -31,6 +31,8 @@ pub struct Kept {
     pub given_up: BTreeSet<(NodeId, u64)>,
     /// The copy of the registry from a time without its quorum.
     pub registry: Option<Vec<u8>>,
+    /// How many of its next writes fail.
+    pub registry_failures: u32,
     /// Whether the node has bootstrapped or joined a cluster since it started.
     pub has_bootstrapped: bool,
 }
@@ -81,7 +83,12 @@ impl PeerRegister for Records {
     }
 
     fn save_registry(&self, copy: Option<&[u8]>) -> io::Result<()> {
-        self.lock().registry = copy.map(Vec::from);
+        let mut kept = self.lock();
+        if let Some(left) = kept.registry_failures.checked_sub(1) {
+            kept.registry_failures = left;
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        kept.registry = copy.map(Vec::from);
         Ok(())
     }
 
