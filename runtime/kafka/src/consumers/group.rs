@@ -76,7 +76,7 @@ pub enum Stored {
     Assignments {
         generation: i32,
     },
-    /// A static member has restarted. Its answer names the earlier leader, so that it never takes itself for the leader.
+    /// A static member has restarted. Its answer names `leader`: the earlier one if the member would otherwise assign anew.
     Replacement {
         member_id: String,
         leader: String,

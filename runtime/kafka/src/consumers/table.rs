@@ -27,6 +27,7 @@ use crate::protocol::sync_group::{SyncGroupRequest, SyncGroupResponse};
 const OVERHEAD_BYTES: usize = 512;
 /// New groups leave the last quarter to the existing ones, whose assignments come and go with each rebalance.
 const NEW_GROUPS_BYTES_MAX: usize = PARTITION_BYTES_MAX / 4 * 3;
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub struct Table {
@@ -40,6 +41,8 @@ pub struct Table {
     syncs: BTreeMap<Ticket, Sender<SyncGroupResponse>>,
     queue: VecDeque<Write>,
     queue_bytes: usize,
+    /// When the log last told of a group that did not fit.
+    warned_at: Option<tokio::time::Instant>,
 }
 
 /// A command, and what waits for it.
@@ -259,6 +262,16 @@ impl Table {
             return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
         }
         if self.groups.len() >= GROUPS_MAX || self.bytes >= NEW_GROUPS_BYTES_MAX {
+            if self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+                self.warned_at = Some(tokio::time::Instant::now());
+                let (refused, groups, bytes) = (id, self.groups.len(), self.bytes);
+                tracing::warn!(
+                    refused,
+                    groups,
+                    bytes,
+                    "a coordinator takes no new consumer groups: delete unused ones with kafka-consumer-groups"
+                );
+            }
             return Err(ErrorCode::GROUP_MAX_SIZE_REACHED);
         }
         self.insert(id, Group::default());

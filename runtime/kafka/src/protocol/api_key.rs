@@ -59,9 +59,9 @@ api_keys! {
     OffsetCommit = 8, 2..=8, Some(8);
     OffsetFetch = 9, 1..=7, Some(6);
     FindCoordinator = 10, 0..=3, Some(3);
-    JoinGroup = 11, 0..=7, Some(6);
+    JoinGroup = 11, 0..=9, Some(6);
     Heartbeat = 12, 0..=4, Some(4);
-    LeaveGroup = 13, 0..=4, Some(4);
+    LeaveGroup = 13, 0..=5, Some(4);
     SyncGroup = 14, 0..=5, Some(4);
     DescribeGroups = 15, 0..=5, Some(5);
     ListGroups = 16, 0..=4, Some(3);

@@ -136,14 +136,14 @@ impl Coordinators {
     ) -> LeaveGroupResponse {
         let LeaveGroupRequest { group_id, member_id, mut members } = request;
         if version < 3 {
-            members = vec![MemberIdentity { member_id, group_instance_id: None }];
+            members = vec![MemberIdentity { member_id, ..MemberIdentity::default() }];
         }
         let mut response = LeaveGroupResponse::default();
         match self.leave(caller, &group_id, &members).await {
             Err(error) => response.error_code = error,
             Ok(codes) if version < 3 => response.error_code = codes[0],
             Ok(codes) => {
-                for (MemberIdentity { member_id, group_instance_id }, error_code) in
+                for (MemberIdentity { member_id, group_instance_id, .. }, error_code) in
                     members.into_iter().zip(codes)
                 {
                     response.members.push(MemberResponse {
@@ -291,5 +291,12 @@ fn join_of(caller: &Caller, version: i16, request: JoinGroupRequest, term: Term)
         protocols: protocols.collect(),
         assignment: Bytes::new(),
     };
-    Join { member, is_id_fresh, is_id_required: version >= 4, protocol_type: request.protocol_type }
+    let (is_id_required, may_skip_assignment) = (version >= 4, version >= 9);
+    Join {
+        member,
+        is_id_fresh,
+        is_id_required,
+        may_skip_assignment,
+        protocol_type: request.protocol_type,
+    }
 }

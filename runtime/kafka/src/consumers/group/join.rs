@@ -28,6 +28,8 @@ pub struct Join {
     pub is_id_fresh: bool,
     /// From version 4 on, a dynamic member gets its id first and then joins again.
     pub is_id_required: bool,
+    /// From version 9 on, a static leader that has restarted can be told that it leads (KIP-814).
+    pub may_skip_assignment: bool,
     pub protocol_type: String,
 }
 
@@ -163,6 +165,7 @@ impl Group {
         let member = Member { joining: Some(ticket), ..Member::new(stored, step.now) };
         self.members.insert(member_id.clone(), member);
         if self.phase == Phase::Stable && self.vote() == self.protocol {
+            let leader = if join.may_skip_assignment { self.leader.clone() } else { leader };
             self.store(Stored::Replacement { member_id, leader }, step);
         } else {
             self.rebalance(step);
@@ -176,7 +179,9 @@ impl Group {
         let Some(member) = member else { return };
         let Some(ticket) = member.joining.take() else { return };
         member.hear(step.now);
-        let response = JoinGroupResponse { leader, members: Vec::new(), ..self.joined(member_id) };
+        let (skip_assignment, joined) = (leader == member_id, self.joined(member_id));
+        let members = if skip_assignment { joined.members } else { Vec::new() };
+        let response = JoinGroupResponse { leader, skip_assignment, members, ..joined };
         step.outputs.push(Output::Joined(ticket, response));
     }
 

@@ -32,8 +32,14 @@ fn newcomer(id: &str) -> Join {
         ..StoredMember::default()
     };
     let protocol_type = "consumer".into();
-    Join { member, is_id_fresh: true, is_id_required: false, protocol_type }
-        .offering(&["range"], "")
+    Join {
+        member,
+        is_id_fresh: true,
+        is_id_required: false,
+        may_skip_assignment: false,
+        protocol_type,
+    }
+    .offering(&["range"], "")
 }
 
 fn known(id: &str) -> Join {
@@ -383,6 +389,22 @@ fn a_follower_that_never_syncs_is_dropped_from_a_stable_group() {
     script.store();
     script.pass_beating(REBALANCE_S, &["a", "b"]);
     assert_eq!((script.members(), script.group.phase), (vec!["a"], Phase::PreparingRebalance));
+}
+
+#[test]
+fn a_static_leader_that_has_restarted_learns_that_it_leads_if_it_can_skip_the_assignment() {
+    let mut script =
+        Script::stable([newcomer("a").of_instance("i"), newcomer("b").of_instance("j")]);
+    for (id, instance, members) in [("a2", "i", 2), ("b2", "j", 0)] {
+        let restart =
+            script.join(Join { may_skip_assignment: true, ..newcomer(id).of_instance(instance) });
+        script.store();
+        let told = &script.joined[&restart];
+        assert_eq!(
+            (told.leader.as_str(), told.members.len(), told.skip_assignment),
+            ("a2", members, members > 0)
+        );
+    }
 }
 
 #[test]

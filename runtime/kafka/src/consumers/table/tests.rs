@@ -16,7 +16,13 @@ fn join_with(metadata_bytes: usize) -> Join {
         protocols,
         ..Default::default()
     };
-    Join { member, is_id_fresh: true, is_id_required: false, protocol_type: "consumer".into() }
+    Join {
+        may_skip_assignment: false,
+        member,
+        is_id_fresh: true,
+        is_id_required: false,
+        protocol_type: "consumer".into(),
+    }
 }
 
 fn commit(table: &mut Table, id: &str, bytes: usize, is_disk_full: bool) -> Option<ErrorCode> {

@@ -34,6 +34,7 @@ api! {
             group_instance_id: Option<String> [5..],
             protocol_type: String,
             protocols: Vec<JoinGroupRequestProtocol>,
+            reason: Option<String> [8..],
         }
         JoinGroupRequestProtocol {
             name: String,
@@ -49,6 +50,7 @@ api! {
             protocol_type: Option<String> [7..],
             protocol_name: Option<String> {null from 7} = empty(),
             leader: String,
+            skip_assignment: bool [9..],
             member_id: String,
             members: Vec<JoinGroupResponseMember>,
         }
@@ -122,6 +124,7 @@ api! {
         MemberIdentity {
             member_id: String,
             group_instance_id: Option<String>,
+            reason: Option<String> [5..],
         }
     }
 
