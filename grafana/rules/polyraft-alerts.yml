@@ -614,6 +614,15 @@ groups:
           summary: 'Retention is overdue on node {{ $labels.node }} of {{ $labels.cluster }}'
           description: 'A partition has held a segment for {{ $value | humanizeDuration }} too long. Its disk space is not freed.'
           runbook_url: https://runbooks.example/polyraft/PolyraftKafkaRetentionOverdue.md
+      - alert: PolyraftKafkaCompactionOverdue
+        expr: polyraft_kafka_compaction_overdue_seconds > 60
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Compaction is overdue on node {{ $labels.node }} of {{ $labels.cluster }}'
+          description: 'A partition has needed a pass for {{ $value | humanizeDuration }}. Its replaced records keep their disk space.'
+          runbook_url: https://runbooks.example/polyraft/PolyraftKafkaCompactionOverdue.md
       - alert: PolyraftKafkaConsumerLagGrowing
         expr: node:polyraft_kafka_consumer_lag_max_records:growth_10m > 1000
         for: 15m

@@ -50,6 +50,21 @@ tests:
               summary: 'Retention is overdue on node 1 of demo'
               description: 'A partition has held a segment for 12m 0s too long. Its disk space is not freed.'
               runbook_url: 'https://runbooks.example/polyraft/PolyraftKafkaRetentionOverdue.md'
+  # PolyraftKafkaCompactionOverdue: passes of half an hour do not count
+  - interval: 1m
+    input_series:
+      - {series: 'polyraft_kafka_compaction_overdue_seconds{cluster="demo", node="1"}', values: '0x4 120+60x70'}
+      - {series: 'polyraft_kafka_compaction_overdue_seconds{cluster="spare", node="1"}', values: '0+60x30 0+60x30 0+60x30'}
+    alert_rule_test:
+      - {eval_time: 64m, alertname: PolyraftKafkaCompactionOverdue, exp_alerts: []}
+      - eval_time: 65m
+        alertname: PolyraftKafkaCompactionOverdue
+        exp_alerts:
+          - exp_labels: {cluster: 'demo', node: '1', severity: 'warning'}
+            exp_annotations:
+              summary: 'Compaction is overdue on node 1 of demo'
+              description: 'A partition has needed a pass for 1h 2m 0s. Its replaced records keep their disk space.'
+              runbook_url: 'https://runbooks.example/polyraft/PolyraftKafkaCompactionOverdue.md'
   # PolyraftKafkaConsumerLagGrowing: a lag that is large and steady, that jumps once, or that rises and falls does not count
   - interval: 1m
     input_series:

@@ -8,13 +8,14 @@
 //!
 //! This crate is internal to `polyraft-server`, which re-exports the stable part. It uses only the public API of `polyraft`.
 //!
-//! Not here: transactions and compacted topics, which are refused.
+//! Not here: transactions, which are refused.
 
 // They panic where nobody reads: see `polyraft_service::process::output`.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
 mod admin;
 mod cluster;
+mod compaction;
 mod connection;
 mod consumers;
 mod disk;

@@ -34,6 +34,12 @@ const REASON: Label = label("reason", &CLOSE_REASONS);
 const STATE: Label = label("state", &["stable", "rebalancing", "empty"]);
 
 table! {
+    Gauge "polyraft_kafka_compaction_backlog_bytes" Bytes [] None "a compacted topic"
+        => "Record batches that compaction has not seen yet, in the replicas on this node for which it is due.";
+    Gauge "polyraft_kafka_compaction_overdue_seconds" Seconds [] None "a partition that applies nothing"
+        => "Longest time for which compaction has been due for a replica on this node without ending a pass.";
+    Counter "polyraft_kafka_compaction_removed_bytes_total" Bytes [] None "a compacted topic"
+        => "Bytes by which compaction has shrunk the partitions that this node leads.";
     Gauge "polyraft_kafka_connections" Count [] None "Kafka's clients"
         => "Open connections of Kafka's clients.";
     Counter "polyraft_kafka_connections_closed_total" Count [REASON] None "a Kafka client that misbehaves"

@@ -15,6 +15,7 @@ pub struct Meters {
     pub produced_bytes: Counter,
     pub produced_records: Counter,
     pub fetched_bytes: Counter,
+    pub compacted_bytes: Counter,
     requests: [(Counter, Histogram); APIS.len()],
     /// Of Produce, and of Fetch.
     errors: [[Counter; ERRORS.len()]; 2],
@@ -48,6 +49,7 @@ impl Meters {
             produced_bytes: counter!("polyraft_kafka_produced_bytes_total"),
             produced_records: counter!("polyraft_kafka_produced_records_total"),
             fetched_bytes: counter!("polyraft_kafka_fetched_bytes_total"),
+            compacted_bytes: counter!("polyraft_kafka_compaction_removed_bytes_total"),
             requests: APIS.map(requests),
             errors: ["Produce", "Fetch"].map(errors),
             closed: CLOSE_REASONS

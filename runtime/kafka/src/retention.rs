@@ -2,6 +2,7 @@
 //!
 //! Promise: it reads only the tails, so idle partitions stay idle. A partition without a quorum delays no other.
 //! It removes nothing for ten minutes after a recovery of the registry, except from a full disk.
+//! Not here: what becomes of the compacted topics that the sweep meets (`compaction`).
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -9,11 +10,12 @@ use std::time::Duration;
 
 use polyraft::{GroupHandle, GroupId, Priority, Registry, Role};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use crate::cluster::Cluster;
+use crate::compaction::Cleaner;
 use crate::partition::{Tail, Tails, Trim};
-use crate::topic_settings::TopicSettings;
+use crate::topic_settings::{TopicSettings, WITH_COMPACTION};
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval is a multiple with more replicas than this, or the sweeps would be a tenth of an idle node's work.
@@ -26,6 +28,7 @@ const TRIMS_MAX: usize = 1_024;
 pub struct Retention {
     cluster: Arc<Cluster>,
     tails: Arc<Tails>,
+    cleaner: Cleaner,
     trims: JoinSet<GroupId>,
     trimming: HashSet<GroupId>,
     /// The partitions with a segment to remove: its base offset, and since when.
@@ -37,6 +40,7 @@ pub struct Retention {
 impl Retention {
     pub fn new(cluster: Arc<Cluster>, tails: Arc<Tails>) -> Self {
         Self {
+            cleaner: Cleaner::new(cluster.clone()),
             cluster,
             tails,
             trims: JoinSet::new(),
@@ -61,28 +65,33 @@ impl Retention {
                 self.hold_after_recovery(&mut led);
                 led.into_iter().for_each(|(group, tail)| self.propose(&registry, group, &tail));
             }
-            sleep(SWEEP_INTERVAL * intervals as u32).await;
+            let _ = timeout(SWEEP_INTERVAL * intervals as u32, self.cleaner.work()).await;
         }
     }
 
     /// Sets the gauges, and returns the partitions that are due and led here.
     fn sweep(&mut self, tails: Vec<Arc<Tail>>) -> Vec<(GroupHandle, Arc<Tail>)> {
         let (node, earlier) = (&self.cluster.node, std::mem::take(&mut self.due));
-        let (registry, mut trims, mut bytes, mut led) =
-            (node.metadata(), HashMap::new(), 0, Vec::new());
+        let (registry, now_ms) = (node.metadata(), self.cluster.expiry_ms());
+        let (mut by_topic, mut bytes, mut led, mut compacted) =
+            (HashMap::new(), 0, Vec::new(), Vec::new());
         for tail in tails {
             let summary = tail.summary();
             bytes += summary.bytes;
-            let trim =
-                trims.entry(tail.topic).or_insert_with(|| trim_of(&self.cluster, &registry, &tail));
-            let Some(oldest) = trim.and_then(|trim| summary.due(&trim)) else {
+            let of_topic = || registry.topic_by_id(tail.topic).map(TopicSettings::of);
+            let Some(settings) = by_topic.entry(tail.topic).or_insert_with(of_topic) else {
                 continue;
             };
+            if settings.compaction.is_some() {
+                compacted.push((tail.clone(), settings.clone()));
+            }
+            let Some(oldest) = summary.due(&Trim::of(settings, now_ms)) else { continue };
             let known = earlier.get(&tail.group).filter(|(base, _)| *base == oldest.base);
             self.due.insert(tail.group, known.copied().unwrap_or((oldest.base, Instant::now())));
             let group = node.group_by_id(tail.group).filter(|it| it.status().role == Role::Leader);
             led.extend(group.map(|group| (group, tail)));
         }
+        self.cleaner.sweep(compacted);
         let overdue = self.due.values().map(|(_, since)| since.elapsed().as_secs()).max();
         metrics::gauge!("polyraft_kafka_log_bytes").set(bytes as f64);
         metrics::gauge!("polyraft_kafka_retention_overdue_seconds")
@@ -90,12 +99,10 @@ impl Retention {
         led
     }
 
-    /// An old copy may lack a longer retention, and a removal is final. Only a full disk is worse.
+    /// An old copy may lack a longer retention, and a removal is final.
     async fn current_settings(&self) -> Option<Arc<Registry>> {
         let read = timeout(REGISTRY_WAIT_MAX, self.cluster.node.read_metadata()).await;
-        let old_copy =
-            || (!self.cluster.full_nodes().is_empty()).then(|| self.cluster.node.metadata());
-        read.ok().and_then(Result::ok).or_else(old_copy)
+        read.ok().and_then(Result::ok).or_else(|| self.cluster.registry_for_full_disk())
     }
 
     /// A recovered registry may lack a longer retention too, until an operator repeats it. Only partitions on a full disk go on.
@@ -106,19 +113,19 @@ impl Retention {
         }
         self.is_waiting = waits;
         if waits {
-            let full = self.cluster.full_nodes();
-            led.retain(|(group, _)| {
-                group.status().configuration.members.iter().any(|it| full.contains(&it.node))
-            });
+            led.retain(|(group, _)| self.cluster.is_on_full_disk(group));
         }
     }
 
     fn propose(&mut self, registry: &Registry, group: GroupHandle, tail: &Tail) {
-        let Some(trim) =
-            trim_of(&self.cluster, registry, tail).filter(|it| tail.summary().due(it).is_some())
-        else {
+        let Some(topic) = registry.topic_by_id(tail.topic) else { return };
+        let mut trim = Trim::of(&TopicSettings::of(topic), self.cluster.expiry_ms());
+        if tail.summary().due(&trim).is_none() {
             return;
-        };
+        }
+        if self.cluster.node.cluster_version() < WITH_COMPACTION {
+            trim = trim.without_fresh();
+        }
         if self.trims.len() >= TRIMS_MAX || !self.trimming.insert(tail.group) {
             return;
         }
@@ -130,8 +137,4 @@ impl Retention {
             group.id()
         });
     }
-}
-
-fn trim_of(cluster: &Cluster, registry: &Registry, tail: &Tail) -> Option<Trim> {
-    Some(Trim::of(&TopicSettings::of(registry.topic_by_id(tail.topic)?), cluster.expiry_ms()))
 }

@@ -85,7 +85,7 @@ impl Service for Partitions {
                 registry.version()
             )),
             TopicAction::Create(config) | TopicAction::Alter(config) => {
-                topic_settings::check(&config.settings)
+                topic_settings::check(&config.settings, registry.version())
             }
             _ => Ok(()),
         }

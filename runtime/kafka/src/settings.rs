@@ -46,6 +46,12 @@ pub struct KafkaSettings {
         serialize_with = "config_text::duration::serialize"
     )]
     pub group_initial_delay: Duration,
+    /// Memory for the keys of one pass of compaction, 27 bytes each; at least 1 MiB. Default: 128 MiB, or a sixteenth of the node's.
+    #[serde(default, deserialize_with = "cleaner_bytes")]
+    pub cleaner_memory_bytes: Option<u64>,
+    /// What compaction writes on this node in a second, at least 1 MiB. It reads up to eight times as much. Default 16 MiB.
+    #[serde(default = "default_cleaner_rate", deserialize_with = "cleaner_bytes")]
+    pub cleaner_bytes_per_second: u64,
 }
 
 impl Default for KafkaSettings {
@@ -59,6 +65,8 @@ impl Default for KafkaSettings {
             auto_create_topics: default_auto_create(),
             default_partitions: default_partitions(),
             group_initial_delay: default_initial_delay(),
+            cleaner_memory_bytes: None,
+            cleaner_bytes_per_second: default_cleaner_rate(),
         }
     }
 }
@@ -127,6 +135,15 @@ fn initial_delay<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Erro
     delay
         .filter(|it| *it <= INITIAL_DELAY_MAX)
         .ok_or_else(|| D::Error::custom("must be 1m at most"))
+}
+
+fn cleaner_bytes<'de, T: From<u64>, D: Deserializer<'de>>(from: D) -> Result<T, D::Error> {
+    let bytes = Some(config_text::bytes::<u64, D>(from)?).filter(|bytes| *bytes >= 1 << 20);
+    bytes.map(T::from).ok_or_else(|| D::Error::custom("must be 1MiB at least"))
+}
+
+fn default_cleaner_rate() -> u64 {
+    16 << 20
 }
 
 fn default_listen() -> SocketAddr {

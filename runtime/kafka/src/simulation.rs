@@ -85,7 +85,13 @@ pub fn check_batch(
     log_append_time: Option<i64>,
 ) -> Option<(Bytes, i64, Option<i64>)> {
     let (timestamps, inflated_bytes_max) = (0..=i64::MAX, 1 << 20);
-    let rules = Rules { produce_version: 9, timestamps, log_append_time, inflated_bytes_max };
+    let rules = Rules {
+        produce_version: 9,
+        timestamps,
+        log_append_time,
+        inflated_bytes_max,
+        needs_keys: false,
+    };
     let (header, stored) = records::check(batch, &rules).ok()?;
     let found = records::first_at_or_after(&stored, header.max_timestamp, i64::MIN);
     Some((stored, header.max_timestamp, found.map(|(offset, _)| offset)))

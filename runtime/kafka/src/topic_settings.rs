@@ -2,32 +2,41 @@
 //!
 //! They are stored as text in `TopicConfig::settings`, except for `min.insync.replicas`, which is `TopicConfig::min_in_sync`.
 //!
-//! Promise: a value that asks for something the server does not do is refused, unless it is only a hint for Kafka's storage.
+//! Promise: every setting of Kafka 3 and 4 is served, or accepted where ignoring it costs no data. A tool that mirrors a topic
+//! would only log a refusal, and its producer would create the topic with the default retention.
 //! Not here: the requests that change settings (`admin`).
 
 use std::collections::BTreeMap;
 
 use polyraft::{Ack, Topic, TopicConfig};
 
-use Rule::{Boolean, Fraction, Int, Long, Replicas, Word, Words};
+use Rule::{Boolean, Fraction, Int, Long, Replicas, Text, Word, Words};
 
 /// The one setting that the runtime stores itself.
 pub const MIN_IN_SYNC: &str = "min.insync.replicas";
 /// The setting that suspends `retention.ms` until a time, in milliseconds since the Unix epoch.
 pub const RETENTION_HOLD_SETTING: &str = "polyraft.retention.hold.until.ms";
-/// The highest `max.message.bytes`. A record batch and its command's header must fit into one command.
+/// The cluster version from which every node knows compaction. An earlier one would delete such topics after seven days.
+pub const WITH_COMPACTION: u32 = 15;
+/// The largest record batch, whatever `max.message.bytes` says. It and its command's header must fit into one command.
 pub const MESSAGE_BYTES_MAX: usize = polyraft::limits::COMMAND_BYTES_MAX - 1024;
 
 const INT_MAX: i64 = i32::MAX as i64;
 const UNLIMITED: &str = "9223372036854775807";
 const WEEK_MS: &str = "604800000";
+/// Kafka 3 allows smaller ones.
+const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 const VOTERS_MAX: i64 = 7;
 /// Characters of a client's text that an error repeats.
 const QUOTED_CHARS_MAX: usize = 100;
 
 /// The settings that the server acts on.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct TopicSettings {
+    /// Whether `cleanup.policy` has `delete`. Without it, the topic has no retention.
+    pub deletes: bool,
+    /// `None` unless it has `compact`.
+    pub compaction: Option<Compaction>,
     /// How long records are kept. `None`: for ever.
     pub retention_ms: Option<u64>,
     /// Retention deletes no record before this time.
@@ -50,6 +59,19 @@ pub struct TopicSettings {
     pub ack: Ack,
 }
 
+/// The settings of a compacted topic.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Compaction {
+    /// The share of a partition's bytes that must be new before a pass.
+    pub dirty_ratio: f64,
+    /// How long a record stays at least after it was written.
+    pub lag_min_ms: u64,
+    /// After this long, a new record causes a pass whatever the ratio.
+    pub lag_max_ms: u64,
+    /// How long a tombstone outlives the earlier records of its key.
+    pub tombstones_ms: u64,
+}
+
 impl TopicSettings {
     /// The settings of `topic`. A bad stored value counts as the default.
     pub fn of(topic: &Topic) -> Self {
@@ -64,13 +86,23 @@ impl TopicSettings {
         // A negative number means "no limit".
         let limit = |setting| text(setting).parse::<u64>().ok();
         let number = |setting| limit(setting).unwrap_or_default();
+        let has_policy = |policy| items(text(&POLICY)).any(|it| it == policy);
+        let compaction = has_policy("compact").then(|| Compaction {
+            dirty_ratio: text(&DIRTY_RATIO).parse().unwrap_or_default(),
+            lag_min_ms: number(&LAG_MIN),
+            lag_max_ms: number(&LAG_MAX),
+            tombstones_ms: number(&TOMBSTONES),
+        });
+        let deletes = has_policy("delete");
         Self {
-            retention_ms: limit(&RETENTION_MS),
+            deletes,
+            compaction,
+            retention_ms: limit(&RETENTION_MS).filter(|_| deletes),
             held_until_ms: number(&RETENTION_HOLD),
-            retention_bytes: limit(&RETENTION_BYTES),
-            segment_bytes: number(&SEGMENT_BYTES),
-            segment_ms: number(&SEGMENT_MS),
-            max_message_bytes: number(&MESSAGE_BYTES) as usize,
+            retention_bytes: limit(&RETENTION_BYTES).filter(|_| deletes),
+            segment_bytes: number(&SEGMENT_BYTES).max(SEGMENT_BYTES_MIN),
+            segment_ms: number(&SEGMENT_MS).min(compaction.map_or(u64::MAX, |it| it.lag_max_ms)),
+            max_message_bytes: (number(&MESSAGE_BYTES) as usize).min(MESSAGE_BYTES_MAX),
             log_append_time: text(&TIMESTAMP_TYPE) == "LogAppendTime",
             timestamp_before_max_ms: number(&TIMESTAMP_BEFORE),
             timestamp_after_max_ms: number(&TIMESTAMP_AFTER),
@@ -89,13 +121,41 @@ impl Default for TopicSettings {
 ///
 /// # Errors
 /// The first unknown name or bad value, with the rule that it breaks.
-pub fn check(settings: &BTreeMap<String, String>) -> Result<(), String> {
+pub fn check(settings: &BTreeMap<String, String>, cluster_version: u32) -> Result<(), String> {
     settings.iter().try_for_each(|(name, value)| match name.as_str() {
         MIN_IN_SYNC => Err(format!("{MIN_IN_SYNC}={}: use --min-in-sync instead", quoted(value))),
         // The runtime's own, which cannot be removed.
         polyraft::KEY_PARTITIONS_SETTING => Ok(()),
         _ => Setting::named(name)?.check(value),
-    })
+    })?;
+    check_together(settings, cluster_version)
+}
+
+/// Checks valid settings against each other, and against the cluster's version.
+///
+/// # Errors
+/// The rule that they break.
+pub fn check_together(
+    stored: &BTreeMap<String, String>,
+    cluster_version: u32,
+) -> Result<(), String> {
+    let settings = TopicSettings::from_stored(stored);
+    match (settings.compaction, stored.get(POLICY.name)) {
+        (_, Some(policy))
+            if cluster_version < WITH_COMPACTION
+                && (settings.compaction.is_some() || !settings.deletes) =>
+        {
+            let rule = format!(
+                "delete until the cluster has version {WITH_COMPACTION}; it has {cluster_version}"
+            );
+            Err(POLICY.refusal(policy, &rule))
+        }
+        (Some(Compaction { lag_min_ms, lag_max_ms, .. }), _) if lag_min_ms > lag_max_ms => {
+            let rule = format!("at most {}, which is {lag_max_ms}", LAG_MAX.name);
+            Err(LAG_MIN.refusal(&lag_min_ms.to_string(), &rule))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// One row of [`SETTINGS`].
@@ -179,12 +239,14 @@ pub enum Rule {
     Long(i64),
     /// A number from 0 to 1.
     Fraction,
-    /// One of these, in any case.
-    Boolean(&'static [&'static str]),
+    /// `true` or `false`, in any case.
+    Boolean,
     /// One of these.
     Word(&'static [&'static str]),
-    /// A list of one or more of these.
+    /// A list of some of these.
     Words(&'static [&'static str]),
+    /// Any text.
+    Text,
     /// `*`, or a list of `PARTITION:BROKER`.
     Replicas,
     /// A mode of acknowledgement.
@@ -206,9 +268,10 @@ impl Rule {
             Int(min, max) => value.parse().is_ok_and(|number| (min..=max).contains(&number)),
             Long(min) => value.parse::<i64>().is_ok_and(|number| number >= min),
             Fraction => value.parse().is_ok_and(|number| (0.0..=1.0).contains(&number)),
-            Boolean(words) => words.iter().any(|word| word.eq_ignore_ascii_case(value)),
+            Boolean => ["true", "false"].iter().any(|word| word.eq_ignore_ascii_case(value)),
             Word(words) => words.contains(&value),
-            Words(words) => value.split(',').all(|item| words.contains(&item.trim())),
+            Words(words) => items(value).all(|item| words.contains(&item)),
+            Text => true,
             Replicas => value == "*" || items(value).all(is_replica),
             Self::Ack => parse_ack(value).is_some(),
         }
@@ -220,10 +283,10 @@ impl Rule {
             Long(i64::MIN) => "a 64-bit integer".to_owned(),
             Long(min) => format!("a 64-bit integer of at least {min}"),
             Fraction => "a number from 0 to 1".to_owned(),
-            Boolean([only]) | Word([only]) | Words([only]) => {
-                format!("{only}, since this server supports nothing else")
-            }
-            Boolean(words) | Word(words) | Words(words) => words.join(" or "),
+            Boolean => "true or false".to_owned(),
+            Word(words) => words.join(" or "),
+            Words(words) => format!("a list of {}", words.join(" and ")),
+            Text => "a text".to_owned(),
             Replicas => "*, or a list such as 0:1,1:2 of partitions and brokers".to_owned(),
             Self::Ack => "quorum, all-in-sync, or datacenters:N with N from 1 to 255".to_owned(),
         }
@@ -263,6 +326,36 @@ const fn row(
     Setting { name, default, rule, documentation }
 }
 
+const POLICY: Setting = row(
+    "cleanup.policy",
+    "delete",
+    Words(&["compact", "delete"]),
+    "With delete, retention removes old records. With compact, those are removed that later ones of their keys have replaced.",
+);
+const DIRTY_RATIO: Setting = row(
+    "min.cleanable.dirty.ratio",
+    "0.5",
+    Fraction,
+    "The share of a partition's bytes that must be new before it is compacted.",
+);
+const LAG_MIN: Setting = row(
+    "min.compaction.lag.ms",
+    "0",
+    Long(0),
+    "How long after its append a record is safe from compaction.",
+);
+const LAG_MAX: Setting = row(
+    "max.compaction.lag.ms",
+    UNLIMITED,
+    Long(1),
+    "After this long, a record is due for compaction whatever the ratio.",
+);
+const TOMBSTONES: Setting = row(
+    "delete.retention.ms",
+    "86400000",
+    Long(0),
+    "How long a tombstone stays after compaction has removed the earlier records of its key.",
+);
 const RETENTION_MS: Setting =
     row("retention.ms", WEEK_MS, Long(-1), "How long records are kept; -1 for ever.");
 const RETENTION_BYTES: Setting =
@@ -270,16 +363,16 @@ const RETENTION_BYTES: Setting =
 const SEGMENT_BYTES: Setting = row(
     "segment.bytes",
     "134217728",
-    Int(1 << 20, INT_MAX),
-    "The size at which a new file begins.",
+    Int(14, INT_MAX),
+    "The size at which a new file begins; 1 MiB if it is less.",
 );
 const SEGMENT_MS: Setting =
     row("segment.ms", WEEK_MS, Long(1), "The age at which a new file begins.");
 const MESSAGE_BYTES: Setting = row(
     "max.message.bytes",
     "1048588",
-    Int(0, MESSAGE_BYTES_MAX as i64),
-    "The largest record batch, after compression.",
+    Int(0, INT_MAX),
+    "The largest record batch, after compression. One of more than 4193280 bytes is refused whatever this says.",
 );
 const TIMESTAMP_TYPE: Setting = row(
     "message.timestamp.type",
@@ -314,23 +407,23 @@ const ACK: Setting = row(
     "What acks=all waits for: quorum, all-in-sync or datacenters:N.",
 );
 
-const ANY: Rule = Boolean(&["true", "false"]);
-const OFF: Rule = Boolean(&["false"]);
+const CODECS: Rule = Word(&["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"]);
 const SYNCED: &str = "No effect: every record is synced before it is acknowledged.";
-const NO_COMPACTION: &str = "No effect: topics are not compacted.";
+const OF_KAFKA_3: &str = "No effect: Kafka 4 has removed it.";
 const NO_COMPRESSION: &str = "No effect: batches keep their producer's compression.";
-const NO_TIERS: &str = "No effect: there is no tiered storage.";
+const NO_TIERS: &str =
+    "No effect: there is no tiered storage, so local disks keep all that retention does.";
 const NO_THROTTLE: &str = "No effect: the node's own rate limit for snapshots applies.";
 const HINT: &str = "No effect: a hint for Kafka's storage.";
 
 /// Every setting, ascending by name.
-pub static SETTINGS: [Setting; 35] = [
-    row("cleanup.policy", "delete", Words(&["delete"]), "Only delete: there is no compaction."),
+pub static SETTINGS: [Setting; 38] = [
+    POLICY,
     row("compression.gzip.level", "-1", Int(-1, 9), NO_COMPRESSION),
     row("compression.lz4.level", "9", Int(1, 17), NO_COMPRESSION),
-    row("compression.type", "producer", Word(&["producer"]), "Batches are stored as they arrive."),
+    row("compression.type", "producer", CODECS, NO_COMPRESSION),
     row("compression.zstd.level", "3", Int(-131_072, 22), NO_COMPRESSION),
-    row("delete.retention.ms", "86400000", Long(0), NO_COMPACTION),
+    TOMBSTONES,
     row("file.delete.delay.ms", "60000", Long(0), HINT),
     row("flush.messages", "1", Long(1), SYNCED),
     row("flush.ms", "0", Long(0), SYNCED),
@@ -339,13 +432,16 @@ pub static SETTINGS: [Setting; 35] = [
     row("leader.replication.throttled.replicas", "", Replicas, NO_THROTTLE),
     row("local.retention.bytes", "-2", Long(-2), NO_TIERS),
     row("local.retention.ms", "-2", Long(-2), NO_TIERS),
-    row("max.compaction.lag.ms", UNLIMITED, Long(1), NO_COMPACTION),
+    LAG_MAX,
     MESSAGE_BYTES,
+    row("message.downconversion.enable", "true", Boolean, OF_KAFKA_3),
+    row("message.format.version", "3.0-IV1", Text, OF_KAFKA_3),
     TIMESTAMP_AFTER,
     TIMESTAMP_BEFORE,
+    row("message.timestamp.difference.max.ms", UNLIMITED, Long(0), OF_KAFKA_3),
     TIMESTAMP_TYPE,
-    row("min.cleanable.dirty.ratio", "0.5", Fraction, NO_COMPACTION),
-    row("min.compaction.lag.ms", "0", Long(0), NO_COMPACTION),
+    DIRTY_RATIO,
+    LAG_MIN,
     row(
         MIN_IN_SYNC,
         "2",
@@ -354,17 +450,22 @@ pub static SETTINGS: [Setting; 35] = [
     ),
     ACK,
     RETENTION_HOLD,
-    row("preallocate", "false", ANY, HINT),
-    row("remote.log.copy.disable", "false", ANY, NO_TIERS),
-    row("remote.log.delete.on.disable", "false", ANY, NO_TIERS),
-    row("remote.storage.enable", "false", OFF, "Only false: there is no tiered storage."),
+    row("preallocate", "false", Boolean, HINT),
+    row("remote.log.copy.disable", "false", Boolean, NO_TIERS),
+    row("remote.log.delete.on.disable", "false", Boolean, NO_TIERS),
+    row("remote.storage.enable", "false", Boolean, NO_TIERS),
     RETENTION_BYTES,
     RETENTION_MS,
     SEGMENT_BYTES,
     row("segment.index.bytes", "10485760", Int(4, INT_MAX), HINT),
     row("segment.jitter.ms", "0", Long(0), HINT),
     SEGMENT_MS,
-    row("unclean.leader.election.enable", "false", OFF, "Only false: a leader has every record."),
+    row(
+        "unclean.leader.election.enable",
+        "false",
+        Boolean,
+        "No effect: a leader always has every record.",
+    ),
 ];
 
 #[cfg(test)]
@@ -386,6 +487,8 @@ mod tests {
     #[test]
     fn stored_values_replace_the_defaults_unless_they_are_bad() {
         let defaults = TopicSettings {
+            deletes: true,
+            compaction: None,
             held_until_ms: 0,
             retention_ms: Some(7 * 24 * 3_600_000),
             retention_bytes: None,
@@ -401,7 +504,7 @@ mod tests {
         let changed = TopicSettings::from_stored(&stored(&[
             ("retention.ms", "-1"),
             ("retention.bytes", " 0 "),
-            ("segment.bytes", "5"),
+            ("segment.bytes", "13"),
             ("segment.ms", "soon"),
             ("message.timestamp.type", "LogAppendTime"),
             ("polyraft.ack", "datacenters:2"),
@@ -415,26 +518,54 @@ mod tests {
     #[test]
     fn a_refusal_names_setting_value_and_rule() {
         for (name, value, rule) in [
-            ("cleanup.policy", "delete,compact", "delete, since"),
-            ("cleanup.policy", "", "delete, since"),
-            ("compression.type", "zstd", "producer, since"),
-            ("unclean.leader.election.enable", "true", "false, since"),
-            ("segment.bytes", "1048575", "from 1048576 to 2147483647"),
-            ("max.message.bytes", "4193281", "from 0 to 4193280"),
+            ("cleanup.policy", "delete,shred", "a list of compact and delete"),
+            ("cleanup.policy", "delete,compact", "until the cluster has version 15; it has 14"),
+            ("cleanup.policy", "", "until the cluster has version 15"),
+            ("compression.type", "zip", "producer or uncompressed or gzip"),
+            ("unclean.leader.election.enable", "yes", "true or false"),
+            ("segment.bytes", "13", "from 14 to 2147483647"),
             ("retention.ms", "-2", "at least -1"),
             ("min.cleanable.dirty.ratio", "NaN", "from 0 to 1"),
             ("leader.replication.throttled.replicas", "0:1,*", "a list such as"),
             ("polyraft.ack", "datacenters:0", "from 1 to 255"),
             (MIN_IN_SYNC, "2", "use --min-in-sync"),
         ] {
-            let why = check(&stored(&[(name, value)])).unwrap_err();
+            let why = check(&stored(&[(name, value)]), 14).unwrap_err();
             assert!([name, &quoted(value), rule].iter().all(|part| why.contains(part)), "{why}");
         }
-        let why = check(&stored(&[(&"é".repeat(5000), "1")])).unwrap_err();
+        let why = check(&stored(&[(&"é".repeat(5000), "1")]), 14).unwrap_err();
         assert!(why.starts_with("unknown topic setting") && why.len() < 300, "{why}");
         let hints =
             [("preallocate", "TRUE"), ("leader.replication.throttled.replicas", "0:1, 1:2")];
-        assert_eq!(check(&stored(&hints)), Ok(()));
+        assert_eq!(check(&stored(&hints), 14), Ok(()));
+    }
+
+    #[test]
+    fn a_compacted_topic_has_retention_only_if_it_asks_for_both() {
+        let of = |policy| {
+            let pairs = [
+                ("cleanup.policy", policy),
+                ("retention.bytes", "9"),
+                ("max.compaction.lag.ms", "7"),
+            ];
+            assert_eq!(check(&stored(&pairs), WITH_COMPACTION), Ok(()));
+            let it = TopicSettings::from_stored(&stored(&pairs));
+            (it.retention_ms.and(it.retention_bytes), it.compaction.is_some(), it.segment_ms == 7)
+        };
+        let expected = [(None, true, true), (Some(9), true, true), (None, false, false)];
+        assert_eq!(["compact", "delete, compact", ""].map(of), expected);
+        let lags = [("cleanup.policy", "compact"), (LAG_MIN.name, "8"), (LAG_MAX.name, "7")];
+        assert!(check(&stored(&lags), WITH_COMPACTION).unwrap_err().ends_with("which is 7"));
+    }
+
+    #[test]
+    fn sizes_beyond_the_servers_are_accepted_and_limited() {
+        let pairs = stored(&[("segment.bytes", "14"), ("max.message.bytes", "10485760")]);
+        let it = TopicSettings::from_stored(&pairs);
+        assert_eq!(
+            (check(&pairs, 10), it.segment_bytes, it.max_message_bytes),
+            (Ok(()), 1 << 20, 4_193_280)
+        );
     }
 
     #[test]

@@ -27,6 +27,16 @@ pub enum Mutation {
     AppendTimeFalls,
     /// Kafka: a member of an earlier generation may commit offsets.
     GenerationIgnored,
+    /// Kafka: compaction skips a segment whose first batches lose nothing.
+    SmallGainSkipped,
+    /// Kafka: a pass of compaction has its checkpoint before it removes anything.
+    CheckpointFirst,
+    /// Kafka: a tombstone's time counts from its append.
+    TombstonesAgeFromAppend,
+    /// Kafka: a survivor of compaction is indexed under its own offset.
+    IndexedByOwnOffset,
+    /// Kafka: compaction drops an empty batch at the log's end.
+    LastBatchDropped,
     /// etcd: a node that leads again goes on with the deadlines that its leases had.
     LeaseTermIgnored,
     /// etcd: a watcher that is one revision behind does not catch up.

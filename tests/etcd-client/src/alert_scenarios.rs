@@ -315,7 +315,7 @@ pub const SCENARIOS: [Scenario; 37] = [
         "kafka",
         "records expire without a quorum",
         Killed(&[1, 2]),
-        &["PolyraftKafkaRetentionOverdue"],
+        &["PolyraftKafkaRetentionOverdue", "PolyraftKafkaCompactionOverdue"],
     ),
     scenario(
         "kafka",

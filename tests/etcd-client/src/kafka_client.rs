@@ -124,8 +124,8 @@ pub fn batch() -> Vec<u8> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64;
     let times = Request::default().i16(0).i32(RECORDS - 1).i64(now).i64(now);
     let header = times.i64(-1).i16(-1).i32(-1).i32(RECORDS);
-    // Length, attributes, time, offset, no key, the value, no headers. Numbers are zigzag varints.
-    let record = |at: u8| [14, 0, 0, 2 * at, 1, 2, b'v', 0];
+    // Length, attributes, time, offset, the key, the value, no headers. Numbers are zigzag varints.
+    let record = |at: u8| [16, 0, 0, 2 * at, 2, b'k', 2, b'v', 0];
     let checked = (0..RECORDS as u8).fold(header, |it, at| it.raw(&record(at))).0;
     let counted = Request::default().i32(-1).raw(&[2]).i32(crc32c(&checked) as i32).raw(&checked);
     Request::default().i64(0).bytes(&counted.0).0

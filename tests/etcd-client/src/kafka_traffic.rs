@@ -1,4 +1,4 @@
-//! Traffic of Kafka's clients on one partition: a producer and the member of a consumer group, well-behaved or not.
+//! Traffic of Kafka's clients on two partitions: producers and the member of a consumer group, well-behaved or not.
 //!
 //! Each runs against every node, and only the leader and the coordinator serve them. So nothing is routed, and every node has
 //! requests to count. Promise: it goes on whatever fails, until it is dropped.
@@ -17,6 +17,8 @@ use crate::kafka_client::{Client, Member, RECORDS, batch};
 const TOPIC: &str = "traffic";
 /// Retention always has something to do.
 const SETTINGS: [(&str, &str); 2] = [("segment.ms", "2000"), ("retention.ms", "5000")];
+const TABLE: &str = "table";
+const TABLE_SETTINGS: [(&str, &str); 2] = [("segment.ms", "2000"), ("cleanup.policy", "compact")];
 const PAUSE: Duration = Duration::from_millis(200);
 /// Before a client connects again.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -26,6 +28,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 pub enum Habit {
     /// Creates the topic, produces, and fetches what it has produced.
     Producer,
+    /// Creates a compacted topic, and writes one key again and again.
+    Updater,
     /// Commits what the producer of the same traffic has written.
     Consumer,
     /// Produces batches with a wrong checksum.
@@ -68,6 +72,9 @@ impl Habit {
         if self == Self::Producer && end.load(Relaxed) == 0 {
             client.create_topic(TOPIC, &SETTINGS).await?;
         }
+        if self == Self::Updater {
+            client.create_topic(TABLE, &TABLE_SETTINGS).await?;
+        }
         if matches!(self, Self::Consumer | Self::Lagging) {
             client.join(&mut member, TOPIC).await?;
             client.sync(&member).await?;
@@ -79,6 +86,7 @@ impl Habit {
                     end.store(offset + i64::from(RECORDS), Relaxed);
                     client.fetch(TOPIC, offset).await?;
                 }
+                Self::Updater => drop(client.produce(TABLE, &batch()).await?),
                 Self::Consumer => client.commit(&member, TOPIC, end.load(Relaxed)).await?,
                 Self::Lagging => client.commit(&member, TOPIC, 0).await?,
                 Self::Rejoining => client.join(&mut member, TOPIC).await?,

@@ -29,7 +29,7 @@ SILENT.disabled = True
 
 def check(rig: Rig) -> str:
     steps = [codecs_and_acks, idempotence, offsets_by_time, commits, eager, cooperative, static_members]
-    steps += [topic_admin, group_admin, follower, refusals]
+    steps += [topic_admin, group_admin, follower, compaction, refusals]
     return f"confluent-kafka {confluent_kafka.__version__}: {rig.run_steps(rig.brokers(), steps)}"
 
 
@@ -288,8 +288,34 @@ def follower(brokers: Brokers) -> None:
         eventually(lambda: reads_from(broker))
 
 
+def compaction(brokers: Brokers) -> None:
+    """Rewritten batches of each codec can be read, and an empty one takes the consumer to the end."""
+    if not brokers.is_polyraft:
+        return  # Kafka closes no idle segment.
+    config = {"cleanup.policy": "compact", "max.compaction.lag.ms": "1000", "delete.retention.ms": "0"}
+    topic, last = create(brokers, config=config), []
+    for codec in CODECS:
+        producer = Producer(settings(brokers, {"compression.type": codec, "linger.ms": 100}))
+        for number, line in enumerate(values(50, codec)):
+            producer.produce(topic, line, f"{codec}-{number % 20}")
+        equal(producer.flush(WAIT_S), 0)
+        last += values(50, codec)[-20:]
+    producer.produce(topic, None, "deleted")
+    equal(producer.flush(WAIT_S), 0)
+
+    def is_compacted() -> None:
+        with consumer(brokers, more={"enable.partition.eof": True}) as reader:
+            reader.assign([TopicPartition(topic, 0, 0)])
+            found = []
+            while not (message := reader.poll(WAIT_S)).error():
+                found.append((message.value() or b"").decode())
+            equal((found, message.offset()), (last, 50 * len(CODECS) + 1))
+
+    eventually(is_compacted)
+
+
 def refusals(brokers: Brokers) -> None:
     if brokers.is_polyraft:
-        refused(lambda: create(brokers, 1, {"cleanup.policy": "compact"}), "INVALID_CONFIG", "cleanup.policy")
+        refused(lambda: create(brokers, 1, {"cleanup.policy": "shred"}), "INVALID_CONFIG", "cleanup.policy")
         producer = Producer(settings(brokers, {"transactional.id": "t"}))
         refused(lambda: producer.init_transactions(WAIT_S), "TRANSACTIONAL_ID_AUTHORIZATION_FAILED")

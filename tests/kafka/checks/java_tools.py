@@ -223,10 +223,10 @@ def cluster(brokers: Brokers) -> None:
 def refusals(brokers: Brokers) -> None:
     if not brokers.is_polyraft:
         return
-    compacted = complaint(
-        brokers, "TopicCommand", f"--create --topic {unique('tools')} --config cleanup.policy=compact"
+    unknown = complaint(
+        brokers, "TopicCommand", f"--create --topic {unique('tools')} --config cleanup.policy=shred"
     )
-    contains(compacted, "InvalidConfigurationException", "cleanup.policy")
+    contains(unknown, "InvalidConfigurationException", "cleanup.policy")
     load = f"--topic {unique('tools')} --num-records 1 --record-size 1 --throughput -1"
     contains(complaint(brokers, "ProducerPerformance", f"{load} --transactional-id t"), "TransactionalIdAuthorization")
     new_protocol = f"--topic {unique('tools')} --command-property group.protocol=consumer"

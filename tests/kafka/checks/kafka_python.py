@@ -230,5 +230,5 @@ def refusals(brokers: Brokers) -> None:
             producer.init_transactions()
 
     if brokers.is_polyraft:
-        refused(lambda: create(brokers, 1, **{"cleanup.policy": "compact"}), "InvalidConfiguration", "cleanup.policy")
+        refused(lambda: create(brokers, 1, **{"cleanup.policy": "shred"}), "InvalidConfiguration", "cleanup.policy")
         refused(begin_transactions, "TransactionalIdAuthorizationFailed")

@@ -79,7 +79,9 @@ pub enum Workload {
     Waits,
     /// Kafka's service and its clients, under short faults and a lasting one.
     Kafka,
-    /// The same for etcd's.
+    /// The same for a compacted topic.
+    Compaction,
+    /// The same for etcd's service.
     Etcd,
     /// Backups, restores, recoveries and removals, with a bank and Kafka's consumers.
     Backups,
@@ -87,7 +89,7 @@ pub enum Workload {
 
 impl Workload {
     /// All of them.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::Faults,
         Self::Bootstrap,
         Self::Snapshots,
@@ -103,6 +105,7 @@ impl Workload {
         Self::Absence,
         Self::Waits,
         Self::Kafka,
+        Self::Compaction,
         Self::Etcd,
         Self::Backups,
     ];
@@ -195,6 +198,9 @@ impl Run {
                 Workload::Absence => Box::pin(absence::play(self)).await,
                 Workload::Waits => Box::pin(waits::play(self)).await,
                 Workload::Kafka => Box::pin(services::play::<services::Kafka>(self)).await,
+                Workload::Compaction => {
+                    Box::pin(services::play::<services::Compaction>(self)).await
+                }
                 Workload::Etcd => Box::pin(services::play::<services::Etcd>(self)).await,
                 Workload::Backups => Box::pin(services::backups::play(self)).await,
                 Workload::Sessions => Box::pin(sessions::play(self)).await,

@@ -207,6 +207,11 @@ fn kafkas_clients_lose_nothing_and_go_on() {
 }
 
 #[test]
+fn compaction_keeps_the_last_value_of_each_key() {
+    assert_holds(Workload::Compaction, 15, &["held up", "reader", "all compacted"]);
+}
+
+#[test]
 fn etcds_clients_lose_nothing_and_go_on() {
     let needed = ["held up", "watch ended", "watcher", "locker", "removed user refused"];
     assert_holds(Workload::Etcd, 15, &needed);

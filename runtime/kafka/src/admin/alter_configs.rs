@@ -19,7 +19,9 @@ use crate::protocol::incremental_alter_configs::{
     IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
 };
 use crate::security::Caller;
-use crate::topic_settings::{RETENTION_HOLD_SETTING, SETTINGS, Setting, items, quoted};
+use crate::topic_settings::{
+    RETENTION_HOLD_SETTING, SETTINGS, Setting, check_together, items, quoted,
+};
 
 // Kafka's operations on one setting.
 const SET: i8 = 0;
@@ -151,6 +153,8 @@ impl Alteration<'_> {
                 .for_each(|setting| setting.reset(&mut config));
         }
         let outcome = asked.configs.iter().try_for_each(|change| apply(&mut config, change));
+        let version = self.calls.cluster.node.cluster_version();
+        let outcome = outcome.and_then(|()| check_together(&config.settings, version));
         outcome.map(|()| config).map_err(Failure::invalid_config)
     }
 }

@@ -197,8 +197,8 @@ impl Entry {
             Rule::Int(..) => INT,
             Rule::Long(_) => LONG,
             Rule::Fraction => DOUBLE,
-            Rule::Boolean(_) => BOOLEAN,
-            Rule::Word(_) | Rule::Ack => STRING,
+            Rule::Boolean => BOOLEAN,
+            Rule::Word(_) | Rule::Text | Rule::Ack => STRING,
             Rule::Words(_) | Rule::Replicas => LIST,
         };
         let (name, documentation) = (setting.name, setting.documentation);

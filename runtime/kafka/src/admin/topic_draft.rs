@@ -12,7 +12,7 @@ use super::{names, replica_order, replicas};
 use crate::cluster::{Cluster, PARTITION_KIND};
 use crate::protocol::ErrorCode;
 use crate::protocol::create_topics::CreatableTopic;
-use crate::topic_settings::Setting;
+use crate::topic_settings::{Setting, check_together};
 
 /// Stands for the server's default of partitions or replicas.
 const DEFAULT: i16 = -1;
@@ -67,7 +67,8 @@ impl<'a> Drafter<'a> {
     pub fn draft(&mut self, asked: &CreatableTopic) -> Result<TopicDraft, Failure> {
         self.check_name(&asked.name)?;
         // Bad settings take precedence, but one of them is limited by the number of voters.
-        config_of(asked, u8::MAX)?;
+        let settings = config_of(asked, u8::MAX)?.settings;
+        check_together(&settings, self.registry.version()).map_err(Failure::invalid_config)?;
         let pins = self.pins(asked)?;
         let voters = match (pins.get(&0), asked.replication_factor) {
             (Some(nodes), _) => nodes.len() as u8,

@@ -256,6 +256,17 @@ impl Cluster {
         full
     }
 
+    /// Whether a member of the group is on such a node.
+    pub fn is_on_full_disk(&self, group: &GroupHandle) -> bool {
+        let full = self.full_nodes();
+        group.status().configuration.members.iter().any(|it| full.contains(&it.node))
+    }
+
+    /// This node's copy of the registry, however old, if a disk is full. Only that is worse than a removal by outdated settings.
+    pub fn registry_for_full_disk(&self) -> Option<Arc<Registry>> {
+        (!self.full_nodes().is_empty()).then(|| self.node.metadata())
+    }
+
     /// Replaces, adds or removes a user. False if it is no longer `old`.
     ///
     /// # Errors

@@ -1,4 +1,6 @@
 //! DeleteRecords. The records are unreadable at once; their space returns with their whole segment.
+//!
+//! As in Kafka, it is refused unless the topic's `cleanup.policy` has `delete`.
 
 use std::time::Duration;
 
@@ -9,6 +11,7 @@ use crate::partition::{Outcome, Trim};
 use crate::protocol::ErrorCode;
 use crate::protocol::delete_records::*;
 use crate::security::{Caller, Resource, Right};
+use crate::topic_settings::TopicSettings;
 
 impl Logs {
     pub async fn delete_records(
@@ -21,8 +24,11 @@ impl Logs {
         let mut replicas = Vec::new();
         for DeleteRecordsTopic { name, partitions } in &request.topics {
             let topic = topic(&registry, name, caller.may(Right::Admin, Resource::Topic(name)));
+            let deletes = topic.is_ok_and(|topic| TopicSettings::of(topic).deletes);
             for &DeleteRecordsPartition { partition_index, offset } in partitions {
                 let replica = topic.and_then(|topic| self.leader(topic, partition_index, -1));
+                let replica =
+                    replica.and_then(|it| deletes.then_some(it).ok_or(ErrorCode::POLICY_VIOLATION));
                 replicas.push((replica, offset));
             }
         }

@@ -263,7 +263,7 @@ fn look_up(
 
 /// For a segment in which a read has met damage.
 fn is_beyond_repair(cluster: &Cluster, partition: &Partition, place: Place) -> bool {
-    let failing_for = cluster.node.file_damage(partition.group.id(), place.segment.base as u64);
+    let failing_for = cluster.node.file_damage(partition.group.id(), place.segment.file());
     failing_for >= Some(REPAIR_WAIT_MAX)
         || partition.group.status().configuration.members.len() == 1
 }

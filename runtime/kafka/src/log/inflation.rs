@@ -64,6 +64,11 @@ impl Inflation {
         let find = move || records::first_at_or_after(&batch, timestamp, offset_min);
         if is_compressed { run(&self.large, find).await } else { find() }
     }
+
+    /// As [`records::latest_from`].
+    pub async fn latest(&self, batch: Bytes, offset_min: i64) -> i64 {
+        run(&self.large, move || records::latest_from(&batch, offset_min)).await
+    }
 }
 
 async fn run<T: Send + 'static>(

@@ -72,21 +72,57 @@ impl Logs {
     }
 
     async fn find(self: Arc<Self>, replica: Replica, timestamp: i64) -> Result<Found, ErrorCode> {
-        let max_timestamp = timestamp == MAX_TIMESTAMP;
-        let query = Query { epoch: Some(-1), max_timestamp, ..Query::default() };
-        let Answer { start, end, epoch_after, max_timestamp, .. } = replica.ask(query).await?;
+        let query = Query { epoch: Some(-1), ..Query::default() };
+        let Answer { start, end, epoch_after, .. } = replica.ask(query).await?;
         let at = |offset, epoch: Option<i32>| Found {
             offset,
             leader_epoch: epoch.unwrap_or(replica.epoch),
             ..Found::default()
         };
-        match (timestamp, max_timestamp) {
-            (LATEST, _) => Ok(at(end, None)),
-            (EARLIEST, _) => Ok(at(start, epoch_after.filter(|_| start < end))),
-            (MAX_TIMESTAMP, None | Some(..0)) => Ok(Found::default()),
-            (MAX_TIMESTAMP, Some(timestamp)) | (timestamp, _) => {
-                self.search(&replica.partition, timestamp, start).await.map_err(code_of_read)
+        match timestamp {
+            LATEST => Ok(at(end, None)),
+            EARLIEST => Ok(at(start, epoch_after.filter(|_| start < end))),
+            MAX_TIMESTAMP => self.latest(&replica.partition, start).await.map_err(code_of_read),
+            _ => self.search(&replica.partition, timestamp, start).await.map_err(code_of_read),
+        }
+    }
+
+    /// The first record with the largest timestamp. A segment's row may have that of a removed record: its batches are read then.
+    async fn latest(&self, partition: &Partition, start: i64) -> Result<Found, ReadError> {
+        let (mut offset, mut largest) = (start, -1);
+        loop {
+            let query = Query { offset: Some(offset), max_timestamp: true, ..Query::default() };
+            let Answer { place, max_timestamp, .. } = partition.ask_stale(query).await?;
+            let Some((place, bound)) = place.zip(max_timestamp.filter(|it| *it > largest)) else {
+                break;
+            };
+            let found = self.search(partition, bound, offset).await?;
+            if found.offset >= 0 {
+                return Ok(found);
             }
+            while offset < place.segment.end {
+                let query = Query { offset: Some(offset), ..Query::default() };
+                let Answer { place: Some(place), start, .. } = partition.ask_stale(query).await?
+                else {
+                    break;
+                };
+                offset = offset.max(start);
+                let data = partition.read(place, offset, SEARCH_BYTES, true).await?;
+                for (at, header) in batches(&data) {
+                    largest = largest.max(match header.base_offset < offset {
+                        true => {
+                            self.inflation.latest(data.slice(at..at + header.bytes), offset).await
+                        }
+                        false => header.max_timestamp,
+                    });
+                    offset = header.last_offset() + 1;
+                }
+            }
+        }
+        if largest < 0 {
+            Ok(Found::default())
+        } else {
+            self.search(partition, largest, start).await
         }
     }
 

@@ -28,7 +28,7 @@ use crate::protocol::produce::*;
 use crate::protocol::{ApiKey, ErrorCode};
 use crate::records::{self, BatchHeader, Invalid, Rules};
 use crate::security::{Caller, Resource, Right};
-use crate::topic_settings::TopicSettings;
+use crate::topic_settings::{MESSAGE_BYTES_MAX, TopicSettings};
 
 /// Bytes of the batches that wait for their commit, on a node.
 pub const MEMORY_BYTES: usize = 256 << 20;
@@ -238,8 +238,11 @@ impl Logs {
     fn admit(&self, target: &Target<'_>, group: &GroupHandle, bytes: usize) -> Result<(), Invalid> {
         let max = target.settings.max_message_bytes;
         if bytes > max {
-            let rule =
-                format!("a record batch has {bytes} bytes; the topic's max.message.bytes is {max}");
+            let limit = match max {
+                MESSAGE_BYTES_MAX => "this server's limit",
+                _ => "the topic's max.message.bytes",
+            };
+            let rule = format!("a record batch has {bytes} bytes; {limit} is {max}");
             return Err(refusal(ErrorCode::MESSAGE_TOO_LARGE, rule));
         }
         match self.cluster.node.fitness().outage(group.id()) {
@@ -264,7 +267,7 @@ impl Logs {
         let roll = Roll::of(settings);
         let summary = tail.summary();
         let node = &self.cluster.node;
-        match summary.active.filter(|it| node.file_damage(tail.group, it.base as u64).is_some()) {
+        match summary.active.filter(|it| node.file_damage(tail.group, it.file()).is_some()) {
             None => Ok(roll),
             // Not 0, or each batch in flight would begin a segment.
             Some(damaged) if summary.can_roll => Ok(Roll { bytes: damaged.bytes, ..roll }),
@@ -315,6 +318,7 @@ impl<'a> Target<'a> {
                 ..=now.saturating_add_unsigned(settings.timestamp_after_max_ms),
             log_append_time: settings.log_append_time.then_some(now),
             inflated_bytes_max: 0,
+            needs_keys: settings.compaction.is_some(),
         };
         Self { topic, settings, rules, acks, began, deadline }
     }

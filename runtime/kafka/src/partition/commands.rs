@@ -6,6 +6,10 @@
 //! | 2 | [`Trim`] |
 //! | 3 | as 1; an unknown producer may begin at any sequence |
 //! | 5, 7 | as 1 and 3; the first batch that begins in a block of its file is indexed. From cluster version 12 on |
+//! | 9 to 15, odd | as 1 to 7; the batch gets no offset that may have been lost. From cluster version 13 on |
+//! | 16 | the length of a [`Clean`] as a varint, that, and the surviving batches. From cluster version 15 on, as are the next two |
+//! | 17 | [`Checkpoint`] |
+//! | 18 | [`Close`] |
 //!
 //! Settings travel in the command, because replicas read the registry at different times.
 
@@ -13,6 +17,7 @@ use bytes::{Buf, BufMut, Bytes};
 use polyraft::ApplyError;
 use prost::Message;
 
+use super::cleaning::{CHECKPOINT, CLEAN, CLOSE, Checkpoint, Clean, Close};
 use super::rows::{self, Segment};
 use crate::records::BatchHeader;
 use crate::topic_settings::TopicSettings;
@@ -25,12 +30,17 @@ const INDEXES_BLOCKS: u8 = 4;
 const SKIPS_LOST: u8 = 8;
 /// A segment has at most this part of what retention keeps, since retention removes whole segments.
 const SEGMENTS_KEPT: u64 = 8;
+/// Records with old timestamps stay this long after they were written, unless their retention is shorter. Kafka looks that often.
+const FRESH_MS: u64 = 300_000;
 /// Retention makes no segment smaller or younger than this.
 const ROLL_MIN: Roll = Roll { bytes: 1 << 20, ms: 1_000 };
 
 pub enum Command<'a> {
     Append(Append<'a>),
     Trim(Trim),
+    Clean(Clean, &'a [u8]),
+    Checkpoint(Checkpoint),
+    Close(Close),
 }
 
 pub struct Append<'a> {
@@ -69,6 +79,12 @@ pub struct Trim {
     /// Segments go as long as this many bytes remain.
     #[prost(uint64, optional, tag = "3")]
     pub bytes_kept: Option<u64>,
+    /// `before_ms` spares a segment whose last batch was appended after this time, and before the next one. From cluster version 15 on.
+    #[prost(uint64, tag = "4")]
+    pub fresh_after_ms: u64,
+    /// A later time is that of a wrong clock.
+    #[prost(uint64, tag = "5")]
+    pub fresh_before_ms: u64,
 }
 
 /// The answer to an accepted command. That to a rejected one has only `error`.
@@ -136,8 +152,18 @@ impl Trim {
         if now_ms < settings.held_until_ms {
             return Self::default();
         }
-        let before_ms = settings.retention_ms.map_or(0, |kept| now_ms.saturating_sub(kept));
-        Self { offset: 0, before_ms, bytes_kept: settings.retention_bytes }
+        let by_size = Self { bytes_kept: settings.retention_bytes, ..Self::default() };
+        settings.retention_ms.map_or(by_size, |kept| Self {
+            before_ms: now_ms.saturating_sub(kept),
+            fresh_after_ms: now_ms.saturating_sub(kept.min(FRESH_MS)),
+            fresh_before_ms: now_ms + FRESH_MS,
+            ..by_size
+        })
+    }
+
+    /// The same for a cluster whose nodes may not all know which segments are fresh.
+    pub fn without_fresh(self) -> Self {
+        Self { fresh_after_ms: 0, fresh_before_ms: 0, ..self }
     }
 
     pub fn command(&self) -> Bytes {
@@ -147,9 +173,11 @@ impl Trim {
     /// Whether it removes the oldest segment of a log with this start and size.
     pub fn takes(&self, oldest: &Segment, start: i64, bytes: u64) -> bool {
         let newest_ms = u64::try_from(oldest.max_timestamp).ok();
+        let is_fresh =
+            (self.fresh_after_ms + 1..self.fresh_before_ms).contains(&oldest.appended_ms);
         oldest.end <= start
-            || newest_ms.unwrap_or(oldest.appended_ms) < self.before_ms
-            || self.bytes_kept.is_some_and(|kept| bytes - oldest.bytes >= kept)
+            || !is_fresh && newest_ms.unwrap_or(oldest.appended_ms) < self.before_ms
+            || self.bytes_kept.is_some_and(|kept| bytes - oldest.live_bytes() >= kept)
     }
 }
 
@@ -158,6 +186,12 @@ impl<'a> Command<'a> {
         let unknown = || ApplyError::Decode { what: "a command for a partition".into() };
         match command.split_first().ok_or_else(unknown)? {
             (&TRIM, rest) => rows::decode(rest).map(Self::Trim),
+            (&CLEAN, mut rest) => {
+                let clean = Clean::decode_length_delimited(&mut rest).map_err(|_| unknown())?;
+                Ok(Self::Clean(clean, rest))
+            }
+            (&CHECKPOINT, rest) => rows::decode(rest).map(Self::Checkpoint),
+            (&CLOSE, rest) => rows::decode(rest).map(Self::Close),
             (&kind, mut rest) if rest.len() > 16 => {
                 let mode = AppendMode::decode(kind).ok_or_else(unknown)?;
                 let roll = Roll { bytes: rest.get_u64(), ms: rest.get_u64() };

@@ -1,10 +1,9 @@
 //! A partition's queries: where an offset, a time or a leader epoch is in the log. They read rows, and no file.
 
-use std::collections::VecDeque;
-
 use polyraft::{ApplyError, State};
 use prost::Message;
 
+use super::cleaning::Closed;
 use super::rows::{EPOCHS, EpochRow, Head, INDEX, IndexRow, Segment};
 
 /// The empty query asks only for the log's start and end.
@@ -19,10 +18,10 @@ pub struct Query {
     /// Asks for the epochs around this one.
     #[prost(sint32, optional, tag = "3")]
     pub epoch: Option<i32>,
-    /// Asks for the largest timestamp.
+    /// Asks for the largest timestamp of the segments from `offset` on, or from the start. It may be that of a removed record.
     #[prost(bool, tag = "4")]
     pub max_timestamp: bool,
-    /// Asks how many records there are from this offset on. Release 0.1.2 ignores it.
+    /// Asks how many records there are from this offset on, with some that compaction has removed. Release 0.1.2 ignores it.
     #[prost(sint64, optional, tag = "5")]
     pub counted_from: Option<i64>,
 }
@@ -75,7 +74,7 @@ pub struct Place {
 pub struct Index<'a> {
     pub state: &'a dyn State,
     pub head: &'a Head,
-    pub closed: &'a VecDeque<Segment>,
+    pub closed: &'a Closed,
 }
 
 impl Index<'_> {
@@ -99,15 +98,14 @@ impl Index<'_> {
                 Some(self.segments_from(from).map(|it| it.end - it.base.max(from)).sum());
         }
         if query.max_timestamp {
-            answer.max_timestamp =
-                self.segments_from(self.head.start).map(|it| it.max_timestamp).max();
+            let from = query.offset.unwrap_or(0).max(self.head.start);
+            answer.max_timestamp = self.segments_from(from).map(|it| it.max_timestamp).max();
         }
         Ok(answer)
     }
 
     fn segments_from(&self, offset: i64) -> impl Iterator<Item = &Segment> {
-        let first = self.closed.partition_point(|segment| segment.end <= offset);
-        self.closed.range(first..).chain(self.head.active.iter().filter(move |it| it.end > offset))
+        self.closed.from(offset).chain(self.head.active.iter().filter(move |it| it.end > offset))
     }
 
     fn place(&self, offset: i64, timestamp: Option<i64>) -> Result<Option<Place>, ApplyError> {

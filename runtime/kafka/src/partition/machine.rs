@@ -1,10 +1,11 @@
 //! The state machine of a partition: it gives batches their offsets, and removes old segments.
 //!
-//! Promise: a batch gets all of its offsets or none, and only a restore or a recovery leaves a gap. Replicas have identical files: segments roll by
+//! Promise: a batch gets all of its offsets or none, and only compaction, a restore or a recovery leaves a gap. Replicas have identical files: segments roll by
 //! the log's time.
 //! Not here: checking a batch (`records`), and the queries (`index`).
 
-use std::collections::VecDeque;
+mod clean;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,11 +13,13 @@ use polyraft::limits::STATE_FILE_BLOCK_BYTES;
 use polyraft::{ApplyContext, ApplyError, Response, State, StateMachine};
 use prost::Message;
 
+use super::cleaning::Closed;
 use super::commands::{Append, AppendMode, Command, Outcome, Roll, Trim};
 use super::index::{Answer, Index};
 use super::producers::{self, Arrival, Verdict};
 use super::rows::{
-    self, EPOCHS, EpochRow, HEAD, Head, INDEX, INDEX_INTERVAL_BYTES, IndexRow, SEGMENTS, Segment,
+    self, CLEANED, EPOCHS, EpochRow, HEAD, Head, INDEX, INDEX_INTERVAL_BYTES, IndexRow, SEGMENTS,
+    Segment,
 };
 use super::tail::{Summary, Tail};
 use crate::cluster::leader_epoch;
@@ -29,8 +32,9 @@ const TRIMMED_ROWS_MAX: usize = 4_096;
 
 pub struct PartitionMachine {
     head: Head,
-    closed: VecDeque<Segment>,
-    /// Of all segments.
+    /// Shared with the tail.
+    closed: Arc<Closed>,
+    /// Of all batches.
     bytes: u64,
     /// Offsets below this may have been given to records that are lost. It is the index at which the group went on: that is
     /// the time in microseconds, and a partition takes fewer records than that.
@@ -40,11 +44,11 @@ pub struct PartitionMachine {
 
 impl PartitionMachine {
     pub fn new(tail: Arc<Tail>) -> Self {
-        Self { head: Head::default(), closed: VecDeque::new(), bytes: 0, lost_until: 0, tail }
+        Self { head: Head::default(), closed: Arc::default(), bytes: 0, lost_until: 0, tail }
     }
 
     fn summary(&self) -> Summary {
-        let oldest = self.closed.front().copied().or(self.head.active);
+        let oldest = self.closed.segments.front().copied().or(self.head.active);
         Summary {
             start: self.head.start,
             end: self.head.end,
@@ -52,19 +56,28 @@ impl PartitionMachine {
             bytes: self.bytes,
             oldest,
             active: self.head.active,
-            can_roll: self.closed.len() + 1 < SEGMENTS_MAX,
+            newest: self.head.active.or_else(|| self.closed.segments.back().copied()),
+            can_roll: self.closed.segments.len() + 1 < SEGMENTS_MAX,
         }
+    }
+
+    fn publish(&self) {
+        self.tail.reset(self.summary(), self.closed.clone());
     }
 
     /// Only in debug builds: a panic in `apply` would stop every replica.
     fn check_invariants(&self) {
-        let (Head { start, end, active, .. }, closed) = (&self.head, &self.closed);
+        let (Head { start, end, active, next_file, .. }, closed) =
+            (&self.head, &self.closed.segments);
         debug_assert!(start <= end, "the log begins at {start}, behind its end {end}");
         debug_assert!(active.is_none_or(|it| it.end == *end), "{active:?} does not end at {end}");
-        // A gap ends where the group went on after a restore.
-        let follows = |end: i64, base: i64| base <= end.max(self.lost_until);
+        // Without compaction, a gap ends where the group went on after a restore.
+        let follows = |end: i64, base: i64| next_file.is_some() || base <= end.max(self.lost_until);
         let (last, base) = (closed.back().map(|it| it.end), active.map(|it| it.base));
-        debug_assert!(last <= base, "the segment that ends at {last:?} overlaps the next");
+        debug_assert!(
+            base.is_none() || last <= base,
+            "the segment that ends at {last:?} overlaps the next"
+        );
         debug_assert!(
             last.zip(base).is_none_or(|(last, base)| follows(last, base)),
             "a gap at {last:?}"
@@ -100,7 +113,7 @@ impl PartitionMachine {
         let mut segment = self.segment_for(state, roll, batch.len() as u64, at.time_ms)?;
         // Neither the offset nor the epoch is under the batch's checksum.
         let parts = [&base.to_be_bytes(), &batch[8..12], &epoch.to_be_bytes(), &batch[16..]];
-        let position = state.append_to_file(segment.base as u64, &parts)?;
+        let position = state.append_to_file(segment.file(), &parts)?;
         debug_assert_eq!(position, segment.bytes, "a segment's row and its file differ");
         if is_indexed(position, self.head.indexed, mode) {
             INDEX.put(
@@ -117,6 +130,9 @@ impl PartitionMachine {
         (self.head.end, self.head.active) = (segment.end, Some(segment));
         self.bytes += batch.len() as u64;
         state.put(HEAD, self.head.encode_to_vec().into())?;
+        if position == 0 {
+            self.publish();
+        }
         self.tail.appended(self.summary(), base, position);
         Ok(accepted(self.head.start, base, header.max_timestamp))
     }
@@ -136,15 +152,30 @@ impl PartitionMachine {
             if active.end == self.head.end && (!is_due || !self.summary().can_roll) {
                 return Ok(active);
             }
-            SEGMENTS.put(state, active.base, &active)?;
-            self.closed.push_back(active);
+            self.add_closed(state, active)?;
         }
+        let own_file = self.head.next_file;
+        self.head.next_file = own_file.map(|file| file + 1);
         Ok(Segment {
             base: self.head.end,
+            own_file,
             max_timestamp: -1,
             created_ms: now_ms,
             ..Segment::default()
         })
+    }
+
+    /// After any change but an append.
+    fn store_head(&mut self, state: &mut dyn State) -> Result<Outcome, ApplyError> {
+        state.put(HEAD, self.head.encode_to_vec().into())?;
+        self.publish();
+        Ok(Outcome { start: self.head.start, ..Outcome::default() })
+    }
+
+    fn add_closed(&mut self, state: &mut dyn State, segment: Segment) -> Result<(), ApplyError> {
+        SEGMENTS.put(state, segment.base, &segment)?;
+        Arc::make_mut(&mut self.closed).segments.push_back(segment);
+        Ok(())
     }
 
     fn trim(&mut self, state: &mut dyn State, trim: Trim) -> Result<Outcome, ApplyError> {
@@ -161,21 +192,19 @@ impl PartitionMachine {
         for pair in epochs.windows(2).take_while(|pair| pair[1].1.start <= self.head.start) {
             EPOCHS.delete(state, pair[0].0)?;
         }
-        state.put(HEAD, self.head.encode_to_vec().into())?;
-        self.tail.reset(self.summary());
-        Ok(Outcome { start: self.head.start, ..Outcome::default() })
+        self.store_head(state)
     }
 
     /// Removes the oldest segment. Returns how many rows that took.
     fn remove(&mut self, state: &mut dyn State, oldest: &Segment) -> Result<usize, ApplyError> {
         let indexed = INDEX.first::<IndexRow>(state, oldest.base..oldest.end, usize::MAX)?;
         indexed.iter().try_for_each(|(offset, _)| INDEX.delete(state, *offset))?;
-        state.remove_file(oldest.base as u64)?;
-        match self.closed.pop_front() {
+        state.remove_file(oldest.file())?;
+        match Arc::make_mut(&mut self.closed).segments.pop_front() {
             Some(_) => SEGMENTS.delete(state, oldest.base)?,
             None => self.head.active = None,
         }
-        self.bytes -= oldest.bytes;
+        self.bytes -= oldest.live_bytes();
         self.head.start = self.head.start.max(oldest.end);
         Ok(indexed.len() + 2)
     }
@@ -204,9 +233,12 @@ impl StateMachine for PartitionMachine {
         self.head = rows::decode(&state.get(HEAD)?.unwrap_or_default())?;
         let closed = SEGMENTS.first(state, 0..i64::MAX, 2 * SEGMENTS_MAX)?;
         self.lost_until = state.last_restore().map_or(0, |it| it.resumed_after.get() as i64);
-        self.closed = closed.into_iter().map(|(_, segment)| segment).collect();
-        self.bytes = self.closed.iter().chain(&self.head.active).map(|it| it.bytes).sum();
-        self.tail.reset(self.summary());
+        let segments = closed.into_iter().map(|(_, segment)| segment).collect();
+        let cleaned = rows::decode(&state.get(CLEANED)?.unwrap_or_default())?;
+        self.closed = Arc::new(Closed { segments, cleaned });
+        self.bytes =
+            self.closed.segments.iter().chain(&self.head.active).map(Segment::live_bytes).sum();
+        self.publish();
         Ok(())
     }
 
@@ -219,6 +251,9 @@ impl StateMachine for PartitionMachine {
         let outcome = match Command::decode(command)? {
             Command::Append(append) => self.append(state, at, append)?,
             Command::Trim(trim) => self.trim(state, trim)?,
+            Command::Clean(clean, survivors) => self.clean(state, &clean, survivors)?,
+            Command::Checkpoint(checkpoint) => self.checkpoint(state, checkpoint, at.time_ms)?,
+            Command::Close(close) => self.close(state, close)?,
         };
         self.check_invariants();
         let body = outcome.encode_to_vec().into();
@@ -227,7 +262,7 @@ impl StateMachine for PartitionMachine {
 
     fn after_restore(&mut self, _: &mut dyn State, at: &ApplyContext) -> Result<(), ApplyError> {
         self.lost_until = at.index.prev().get() as i64;
-        self.tail.reset(self.summary());
+        self.publish();
         Ok(())
     }
 

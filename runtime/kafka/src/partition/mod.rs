@@ -7,6 +7,7 @@
 //! Promise: a read of old data delays no append.
 //! Not here: Kafka's requests (`log`).
 
+mod cleaning;
 mod commands;
 mod first_batches;
 mod index;
@@ -21,12 +22,14 @@ use bytes::Bytes;
 use polyraft::{GroupHandle, ReadError};
 use prost::Message;
 
+pub use self::cleaning::{Checkpoint, Clean, Close, Closed};
 pub use self::commands::{AppendMode, Outcome, Roll, Trim};
 pub use self::first_batches::ConnectionId;
 pub use self::index::{Answer, Place, Query};
 pub use self::machine::PartitionMachine;
 use self::rows::INDEX_INTERVAL_BYTES;
-pub use self::tail::{IN_FLIGHT_BYTES_MAX, Tail, Tails, Waiter};
+pub use self::rows::Segment;
+pub use self::tail::{IN_FLIGHT_BYTES_MAX, Summary, Tail, Tails, Waiter};
 use crate::records::{BatchHeader, HEADER_BYTES};
 
 /// A partition, on any node.
@@ -80,7 +83,7 @@ impl Partition {
     }
 
     /// Whole batches of one segment, from the one with `offset` on, up to `bytes_max`. With `at_least_one` the first may be
-    /// larger. Empty if retention has just removed the segment. They end before damage, which is an error only if the first batch needs it.
+    /// larger. Empty if the segment has just been removed. They end before damage, which is an error only if the first batch needs it.
     pub async fn read(
         &self,
         place: Place,
@@ -141,10 +144,6 @@ impl Partition {
     ) -> Result<Bytes, ReadError> {
         let (position, bytes) =
             (place.position + skipped as u64, bytes.min(place.bytes_left() - skipped));
-        Ok(self
-            .group
-            .read_file(place.segment.base as u64, position, bytes)
-            .await?
-            .unwrap_or_default())
+        Ok(self.group.read_file(place.segment.file(), position, bytes).await?.unwrap_or_default())
     }
 }

@@ -3,12 +3,13 @@
 //! | key | value |
 //! |---|---|
 //! | `h` | [`Head`] |
+//! | `c` | [`super::cleaning::Cleaned`], after the first pass of compaction |
 //! | `s`, base offset | a closed [`Segment`] |
-//! | `i`, base offset of a batch | [`IndexRow`] |
+//! | `i`, base offset of a batch, or the end of the one before a survivor of compaction | [`IndexRow`] |
 //! | `e`, leader epoch | [`EpochRow`] |
 //! | `p`, producer id | [`super::producers::Producer`] |
 //!
-//! A segment is the state file whose id is its base offset. It holds record batches as Kafka's protocol has them.
+//! A segment is a state file, whose id is its base offset until the first compaction. It holds record batches as Kafka's protocol has them.
 
 use std::ops::Bound::{Excluded, Included};
 use std::ops::Range;
@@ -17,6 +18,7 @@ use polyraft::{ApplyError, State};
 use prost::Message;
 
 pub const HEAD: &[u8] = b"h";
+pub const CLEANED: &[u8] = b"c";
 /// A batch begins less than this many bytes after the last indexed one, or is indexed itself.
 pub const INDEX_INTERVAL_BYTES: u64 = 64 << 10;
 
@@ -49,6 +51,9 @@ pub struct Head {
     /// The producer id from which expired rows are looked for next.
     #[prost(int64, tag = "6")]
     pub expiry_cursor: i64,
+    /// The id of the next file, from the first compaction on.
+    #[prost(uint64, optional, tag = "7")]
+    pub next_file: Option<u64>,
 }
 
 /// A file of at least one batch.
@@ -59,9 +64,10 @@ pub struct Segment {
     /// The offset after its last record.
     #[prost(int64, tag = "2")]
     pub end: i64,
+    /// Of its file.
     #[prost(uint64, tag = "3")]
     pub bytes: u64,
-    /// The largest of its records; -1 if none has one.
+    /// The largest of its records, or of those before `front`; -1 if none has one.
     #[prost(sint64, tag = "4")]
     pub max_timestamp: i64,
     /// The log's time of its first batch.
@@ -70,6 +76,24 @@ pub struct Segment {
     /// The same of its last.
     #[prost(uint64, tag = "6")]
     pub appended_ms: u64,
+    /// See [`Self::file`].
+    #[prost(uint64, optional, tag = "7")]
+    pub own_file: Option<u64>,
+    /// The position of its first batch. Compaction has replaced those before it.
+    #[prost(uint64, tag = "8")]
+    pub front: u64,
+}
+
+impl Segment {
+    /// The id of its state file.
+    pub fn file(&self) -> u64 {
+        self.own_file.unwrap_or(self.base as u64)
+    }
+
+    /// Of its batches.
+    pub fn live_bytes(&self) -> u64 {
+        self.bytes - self.front
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]

@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use polyraft::{GroupId, TopicId};
 use tokio::sync::{Notify, Semaphore};
 
+use super::cleaning::Closed;
 use super::commands::Trim;
 use super::first_batches::FirstBatches;
 use super::index::{Answer, Place};
@@ -60,6 +61,8 @@ pub struct Summary {
     pub bytes: u64,
     pub oldest: Option<Segment>,
     pub active: Option<Segment>,
+    /// That, or else the last closed one.
+    pub newest: Option<Segment>,
     /// Whether one more segment is allowed.
     pub can_roll: bool,
 }
@@ -67,6 +70,7 @@ pub struct Summary {
 #[derive(Default)]
 struct Applied {
     summary: Summary,
+    closed: Arc<Closed>,
     /// The base offsets and positions of the active segment's last batches.
     recent: VecDeque<(i64, u64)>,
     waiters: Vec<Weak<Waiter>>,
@@ -108,7 +112,7 @@ impl Tails {
 impl Summary {
     /// No batch has a later append time.
     pub fn last_append_time_ms(&self) -> u64 {
-        let Some(Segment { appended_ms, max_timestamp, .. }) = self.active else { return 0 };
+        let Some(Segment { appended_ms, max_timestamp, .. }) = self.newest else { return 0 };
         // A timestamp that is further ahead is a producer's, from before the topic had `LogAppendTime`.
         let is_append_time = |ms: &u64| ms.saturating_sub(appended_ms) <= APPEND_TIME_LEAD_MAX_MS;
         u64::try_from(max_timestamp).ok().filter(is_append_time).unwrap_or(0).max(appended_ms)
@@ -125,13 +129,19 @@ impl Tail {
         lock(&self.applied).summary
     }
 
+    /// Both are of one moment.
+    pub fn with_closed(&self) -> (Summary, Arc<Closed>) {
+        let applied = lock(&self.applied);
+        (applied.summary, applied.closed.clone())
+    }
+
     pub fn append_time(&self) -> MutexGuard<'_, AppendTime> {
         lock(&self.append_time)
     }
 
     /// The log's start and end, and the place of `offset` if that is among the last batches. `waiter` counts all later ones.
     pub fn locate(&self, offset: i64, waiter: Option<&Arc<Waiter>>) -> Answer {
-        let Applied { summary, recent, waiters } = &mut *lock(&self.applied);
+        let Applied { summary, recent, waiters, .. } = &mut *lock(&self.applied);
         if let Some(waiter) = waiter {
             if waiters.len() == waiters.capacity() {
                 waiters.retain(|waiter| waiter.strong_count() > 0);
@@ -150,9 +160,7 @@ impl Tail {
 
     pub(super) fn appended(&self, summary: Summary, base_offset: i64, position: u64) {
         let applied = &mut *lock(&self.applied);
-        if position == 0 {
-            applied.recent.clear();
-        } else if applied.recent.len() == RECENT_MAX {
+        if applied.recent.len() == RECENT_MAX {
             applied.recent.pop_front();
         }
         applied.recent.push_back((base_offset, position));
@@ -167,13 +175,13 @@ impl Tail {
         waiters.iter().filter_map(Weak::upgrade).for_each(|waiter| waiter.enough.notify_one());
     }
 
-    /// After any change but an append.
-    pub(super) fn reset(&self, summary: Summary) {
+    /// After any change but an append to the same segment.
+    pub(super) fn reset(&self, summary: Summary, closed: Arc<Closed>) {
         let applied = &mut *lock(&self.applied);
         if applied.summary.active != summary.active {
             applied.recent.clear();
         }
-        applied.summary = summary;
+        (applied.summary, applied.closed) = (summary, closed);
     }
 }
 
@@ -204,7 +212,7 @@ mod tests {
     fn a_new_leader_goes_on_from_the_last_append_time_but_not_from_a_producers_time() {
         let after = |max_timestamp| {
             let active = Segment { appended_ms: 1_000, max_timestamp, ..Segment::default() };
-            Summary { active: Some(active), ..Summary::default() }.last_append_time_ms()
+            Summary { newest: Some(active), ..Summary::default() }.last_append_time_ms()
         };
         assert_eq!([-1, 900, 5_000, 3_600_000].map(after), [1_000, 1_000, 5_000, 1_000]);
     }

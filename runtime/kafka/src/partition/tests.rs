@@ -64,7 +64,7 @@ impl Log {
     fn near(&self, place: Place) -> Vec<BatchHeader> {
         let data = self
             .state
-            .read_file(place.segment.base as u64, place.position, usize::MAX)
+            .read_file(place.segment.file(), place.position, usize::MAX)
             .unwrap()
             .unwrap();
         batches(&data)
@@ -193,7 +193,7 @@ fn the_stored_form_does_not_change() {
         });
     assert_eq!(kinds, [3, 5, 7]);
     assert_eq!(
-        hex(&Trim { offset: -1, before_ms: 2, bytes_kept: Some(0) }.command()),
+        hex(&Trim { offset: -1, before_ms: 2, bytes_kept: Some(0), ..Trim::default() }.command()),
         "02080110021800"
     );
 }
@@ -285,5 +285,45 @@ fn a_hold_stops_retention_by_age_and_by_size() {
         &stored.map(|(key, value)| (key.into(), value.into())).into(),
     );
     assert_eq!(Trim::of(&settings, 99), Trim::default());
-    assert_eq!(Trim::of(&settings, 100), Trim { offset: 0, before_ms: 99, bytes_kept: Some(1) });
+    let Trim { before_ms, bytes_kept, .. } = Trim::of(&settings, 100);
+    assert_eq!((before_ms, bytes_kept), (99, Some(1)));
+}
+
+#[test]
+fn records_with_old_timestamps_stay_for_five_minutes_unless_the_logs_time_is_wrong() {
+    const NOW_MS: u64 = 1_000 * DAY_MS;
+    let is_kept = |appended_ms| {
+        let mut log = Log { time_ms: appended_ms, ..Log::new() };
+        log.apply(&NEVER.append(&batch(None, &[(1, b"x")]), RELEASED)).unwrap();
+        log.apply(&Trim::of(&Default::default(), NOW_MS).command()).unwrap().start == 0
+    };
+    let appended_ms = [NOW_MS - 300_000, NOW_MS - 299_999, NOW_MS + 4_000, NOW_MS + DAY_MS];
+    assert_eq!(appended_ms.map(is_kept), [false, true, true, false]);
+}
+
+#[test]
+fn a_clean_that_does_not_fit_its_segment_changes_nothing() {
+    let (mut log, one) = (Log::new(), batch(None, &[(1, b"x")]));
+    (0..3).for_each(|_| assert!(log.apply(&NEVER.append(&one, RELEASED)).is_ok()));
+    let bytes = one.len() as u64;
+    let first = Clean { to: 1, next_front: bytes, ..Clean::default() };
+    assert!(log.apply(&first.command(&one)).is_err(), "the segment is active");
+    log.apply(&Close { file: 0 }.command()).unwrap();
+    let rows = log.state.rows().clone();
+    for (clean, survivors) in [
+        (Clean { file: 1, ..first }, &one[..]),
+        (Clean { front: 1, ..first }, &one),
+        (Clean { to: 3, ..first }, &one),
+        (Clean { next_front: 4 * bytes, ..first }, &one),
+        (first, &one[..one.len() - 1]),
+        (first, &[&one[..], &one].concat()),
+    ] {
+        assert!(log.apply(&clean.command(survivors)).is_err(), "{clean:?}");
+    }
+    assert_eq!((log.state.rows(), log.files()), (&rows, vec![0]));
+    log.apply(&first.command(&one)).unwrap();
+    assert!(log.apply(&first.command(&one)).is_err(), "a repetition");
+    log.reopen();
+    log.apply(&NEVER.append(&one, RELEASED)).unwrap();
+    assert_eq!((log.files(), log.machine.state_bytes()), (vec![0, 3, 4], Some(4 * bytes)));
 }

@@ -10,6 +10,8 @@
 //! The checksum leaves out the base offset and the leader epoch, so a leader sets them in place.
 //! Not here: whether the values make sense (`validation`).
 
+use super::record::Record;
+
 /// The size of a batch without its records.
 pub const HEADER_BYTES: usize = 61;
 
@@ -20,6 +22,7 @@ pub(super) const MAGIC_AT: usize = 16;
 pub(super) const CRC_AT: usize = 17;
 pub(super) const ATTRIBUTES_AT: usize = 21;
 pub(super) const MAX_TIMESTAMP_AT: usize = 35;
+pub(super) const RECORDS_AT: usize = 57;
 
 /// The number of the message format.
 pub(super) const MAGIC: u8 = 2;
@@ -77,7 +80,7 @@ impl BatchHeader {
             producer_id: i64::from_be_bytes(field(batch, 43)?),
             producer_epoch: i16::from_be_bytes(field(batch, 51)?),
             base_sequence: i32::from_be_bytes(field(batch, 53)?),
-            records: i32::from_be_bytes(field(batch, 57)?),
+            records: i32::from_be_bytes(field(batch, RECORDS_AT)?),
         };
         (batch[MAGIC_AT] == MAGIC && header.bytes >= HEADER_BYTES).then_some(header)
     }
@@ -101,6 +104,11 @@ impl BatchHeader {
     /// Whether `max_timestamp` counts as the timestamp of every record.
     pub(super) fn has_log_append_time(&self) -> bool {
         self.attributes & LOG_APPEND_TIME_BIT != 0
+    }
+
+    /// The one that consumers see.
+    pub(super) fn timestamp_of(&self, record: &Record) -> i64 {
+        if self.has_log_append_time() { self.max_timestamp } else { record.timestamp }
     }
 
     /// `None` for a codec that Kafka does not have.

@@ -9,11 +9,13 @@
 //! Not here: offsets, sequence numbers and storage (`partition`).
 //! Source: "Message Format" in Kafka's documentation; KIP-98.
 
+mod deflater;
 mod fingerprint;
 mod header;
 mod inflater;
 mod lookup;
 mod record;
+mod rewrite;
 #[cfg(test)]
 pub mod testing;
 #[cfg(test)]
@@ -22,5 +24,6 @@ mod validation;
 
 pub use fingerprint::fingerprint;
 pub use header::{BatchHeader, HEADER_BYTES};
-pub use lookup::first_at_or_after;
+pub use lookup::{first_at_or_after, latest_from};
+pub use rewrite::{Keyed, Unreadable, each_key, rewrite};
 pub use validation::{Invalid, Rules, check, with_append_time};

@@ -6,13 +6,16 @@
 //!
 //! A key, a value, and both halves of a header are a length and that many bytes.
 //!
-//! Promise: every length is checked, and no key, value or header is kept.
+//! Promise: every length is checked. `walk` keeps no key, value or header.
 //! Not here: rules for offsets and timestamps (`validation`), and the codecs (`inflater`).
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
 use super::header::{BatchHeader, CODEC_BITS, Codec};
 use super::inflater::{InflateError, Inflater};
+
+/// Of 32 bits.
+const VARINT_BYTES_MAX: usize = 5;
 
 /// What the server needs to know about a record.
 #[derive(Debug, Clone, Copy)]
@@ -22,6 +25,16 @@ pub(super) struct Record {
     pub offset_delta: i32,
     /// The producer's timestamp, also in a batch with log append time.
     pub timestamp: i64,
+    pub has_key: bool,
+    pub has_value: bool,
+}
+
+/// A record with its content.
+pub(super) struct Whole<'a> {
+    pub record: Record,
+    /// From its length on.
+    pub bytes: &'a [u8],
+    pub key: Option<&'a [u8]>,
 }
 
 /// Why the records of a batch cannot be read. A retry fails in the same way.
@@ -56,9 +69,36 @@ pub(super) fn walk<T>(
         Codec::None => walk_source(header, Plain { payload, at: 0 }, visit),
         codec => {
             let inflater = Inflater::new(codec, payload, inflated_bytes_max)?;
-            walk_source(header, Inflated { inflater, piece: Vec::new(), at: 0 }, visit)
+            walk_source(header, Inflated::new(inflater), visit)
         }
     }
+}
+
+/// As [`walk`] for a stored batch. Each record of a compressed one is in memory once.
+pub(super) fn walk_whole<T>(
+    header: &BatchHeader,
+    payload: &[u8],
+    mut visit: impl FnMut(Whole<'_>) -> ControlFlow<T>,
+) -> Result<Option<T>, RecordError> {
+    let (mut rest, mut buffer) = (payload, Vec::new());
+    let mut inflated = match known_codec(header)? {
+        Codec::None => None,
+        codec => Some(Inflated::new(Inflater::new(codec, payload, usize::MAX)?)),
+    };
+    for index in 0..header.records {
+        let front = match &mut inflated {
+            Some(inflated) => inflated.next_record(&mut buffer)?,
+            None => rest,
+        };
+        let mut source = Plain { payload: front, at: 0 };
+        let (record, key) = source.record(header, index)?;
+        let whole = Whole { record, bytes: &front[..source.at], key: key.map(|it| &front[it]) };
+        if let ControlFlow::Break(found) = visit(whole) {
+            return Ok(Some(found));
+        }
+        rest = rest.get(source.at..).unwrap_or_default();
+    }
+    Ok(None)
 }
 
 pub(super) fn known_codec(header: &BatchHeader) -> Result<Codec, RecordError> {
@@ -71,10 +111,7 @@ fn walk_source<T>(
     mut visit: impl FnMut(Record) -> ControlFlow<T>,
 ) -> Result<Option<T>, RecordError> {
     for index in 0..header.records {
-        let (timestamp_delta, offset_delta) = source.record()?;
-        // Consumers wrap too.
-        let timestamp = header.first_timestamp.wrapping_add(timestamp_delta);
-        if let ControlFlow::Break(found) = visit(Record { index, offset_delta, timestamp }) {
+        if let ControlFlow::Break(found) = visit(source.record(header, index)?.0) {
             return Ok(Some(found));
         }
     }
@@ -91,21 +128,27 @@ trait Source {
     fn skip(&mut self, bytes: usize) -> Result<(), RecordError>;
     fn position(&self) -> usize;
 
-    /// The timestamp delta and the offset delta of the next record.
+    /// The next record, and the positions of its key.
     #[inline(always)]
-    fn record(&mut self) -> Result<(i64, i32), RecordError> {
+    fn record(
+        &mut self,
+        header: &BatchHeader,
+        index: i32,
+    ) -> Result<(Record, Option<Range<usize>>), RecordError> {
         let declared = self.varint()?;
         let start = self.position();
         let _attributes = self.byte()?;
-        let deltas = (self.zigzag(64)?, self.varint()?);
-        let _has_key = self.skip_field()?;
-        let _has_value = self.skip_field()?;
+        // Consumers wrap too.
+        let timestamp = header.first_timestamp.wrapping_add(self.zigzag(64)?);
+        let offset_delta = self.varint()?;
+        let key = self.skip_field()?.map(|length| self.position() - length..self.position());
+        let (has_key, has_value) = (key.is_some(), self.skip_field()?.is_some());
         let headers = self.varint()?;
         if headers < 0 {
             return Err(RecordError::HeaderCount(headers));
         }
         for _ in 0..headers {
-            if !self.skip_field()? {
+            if self.skip_field()?.is_none() {
                 return Err(RecordError::NullHeaderKey);
             }
             self.skip_field()?;
@@ -114,15 +157,15 @@ trait Source {
         if usize::try_from(declared) != Ok(actual) {
             return Err(RecordError::Length { declared, actual });
         }
-        Ok(deltas)
+        Ok((Record { index, offset_delta, timestamp, has_key, has_value }, key))
     }
 
-    /// Skips a length and that many bytes. False for null.
+    /// Skips a length and that many bytes, and returns it; `None` for null.
     #[inline(always)]
-    fn skip_field(&mut self) -> Result<bool, RecordError> {
+    fn skip_field(&mut self) -> Result<Option<usize>, RecordError> {
         match usize::try_from(self.varint()?) {
-            Ok(length) => self.skip(length).map(|()| true),
-            Err(_) => Ok(false),
+            Ok(length) => self.skip(length).map(|()| Some(length)),
+            Err(_) => Ok(None),
         }
     }
 
@@ -183,7 +226,30 @@ struct Inflated<'a> {
     at: usize,
 }
 
-impl Inflated<'_> {
+impl<'a> Inflated<'a> {
+    fn new(inflater: Inflater<'a>) -> Self {
+        Self { inflater, piece: Vec::new(), at: 0 }
+    }
+
+    /// Copies the next record, from its length on, into `buffer`.
+    fn next_record<'b>(&mut self, buffer: &'b mut Vec<u8>) -> Result<&'b [u8], RecordError> {
+        buffer.clear();
+        while buffer.last().is_none_or(|byte| *byte >= 0x80) && buffer.len() < VARINT_BYTES_MAX {
+            buffer.push(self.byte()?);
+        }
+        let declared = Plain { payload: buffer, at: 0 }.varint()?;
+        let mut missing = usize::try_from(declared).unwrap_or(0);
+        while missing > 0 {
+            if self.at == self.piece.len() {
+                self.next_piece()?;
+            }
+            let taken = missing.min(self.piece.len() - self.at);
+            buffer.extend_from_slice(&self.piece[self.at..self.at + taken]);
+            (self.at, missing) = (self.at + taken, missing - taken);
+        }
+        Ok(buffer)
+    }
+
     #[cold]
     fn next_piece(&mut self) -> Result<(), RecordError> {
         self.inflater.next_piece(&mut self.piece)?;

@@ -1,15 +1,16 @@
 //! Builds record batches for tests, as a producer would.
 
-use std::io::Write;
-
 use bytes::{BufMut, Bytes};
 
+use super::deflater::deflate;
 pub use super::header::Codec;
 use super::header::{BatchHeader, HEADER_BYTES, MAGIC, PREFIX_BYTES, seal};
-use super::inflater::XERIAL_MAGIC;
 
 /// An idempotent producer's id and epoch, and the sequence of the batch's first record.
 pub type Producer = (i64, i16, i32);
+
+/// A key or a value, which may be null.
+pub type Field<'a> = Option<&'a [u8]>;
 
 /// An uncompressed batch of records, each a timestamp and a value, without keys or headers.
 pub fn batch(producer: Option<Producer>, records: &[(i64, &[u8])]) -> Bytes {
@@ -78,29 +79,23 @@ pub(super) fn varints(numbers: &[i64]) -> Vec<u8> {
 }
 
 pub(super) fn compress(codec: Codec, payload: &[u8]) -> Vec<u8> {
-    match codec {
-        Codec::None => payload.to_vec(),
-        Codec::Gzip => {
-            let mut encoder = flate2::write::GzEncoder::new(Vec::new(), Default::default());
-            encoder.write_all(payload).unwrap();
-            encoder.finish().unwrap()
-        }
-        Codec::Snappy => {
-            let mut stream = [XERIAL_MAGIC, &[0, 0, 0, 1, 0, 0, 0, 1]].concat();
-            for chunk in payload.chunks(32 * 1024) {
-                let block = snap::raw::Encoder::new().compress_vec(chunk).unwrap();
-                stream.put_u32(block.len() as u32);
-                stream.extend(block);
-            }
-            stream
-        }
-        Codec::Lz4 => {
-            let mut encoder = lz4_flex::frame::FrameEncoder::new(Vec::new());
-            encoder.write_all(payload).unwrap();
-            encoder.finish().unwrap()
-        }
-        Codec::Zstd => zstd::encode_all(payload, 1).unwrap(),
+    let mut out = Vec::new();
+    deflate(codec, &mut out, |encoder| encoder.write_all(payload)).unwrap();
+    out
+}
+
+/// A batch of records, each a timestamp, a key and a value.
+pub fn keyed_batch(codec: Codec, records: &[(i64, Field<'_>, Field<'_>)]) -> Bytes {
+    let field = |it: Field<'_>| {
+        [&varints(&[it.map_or(-1, |it| it.len() as i64)]), it.unwrap_or_default()].concat()
+    };
+    let mut payload = Vec::new();
+    for (index, (timestamp, key, value)) in (0..).zip(records) {
+        let front = varints(&[0, timestamp - records[0].0, index]);
+        payload.extend(record(&[&front, &field(*key), &field(*value), &varints(&[0])]));
     }
+    let times = Vec::from_iter(records.iter().map(|it| (it.0, &[][..])));
+    assemble(&header(codec, None, &times), &compress(codec, &payload))
 }
 
 /// A batch with the right length and checksum, whatever `header` and `payload` say.

@@ -21,6 +21,7 @@ const RULES: Rules = Rules {
     timestamps: 100..=200,
     log_append_time: None,
     inflated_bytes_max: 1 << 20,
+    needs_keys: false,
 };
 const STAMPING: Rules = Rules { log_append_time: Some(999), ..RULES };
 

@@ -38,6 +38,8 @@ pub struct Rules {
     pub log_append_time: Option<i64>,
     /// The most bytes to which the records of a compressed batch may inflate.
     pub inflated_bytes_max: usize,
+    /// Whether the topic is compacted.
+    pub needs_keys: bool,
 }
 
 /// A refused batch. The same bytes are refused again.
@@ -45,7 +47,7 @@ pub struct Rules {
 pub struct Invalid {
     pub code: ErrorCode,
     pub message: String,
-    /// The index of the first record with a bad timestamp, for the response's `record_errors`.
+    /// The index of the first record with a bad timestamp or without a key, for the response's `record_errors`.
     pub record: Option<i32>,
 }
 
@@ -159,13 +161,16 @@ fn check_records(header: &BatchHeader, payload: &[u8], rules: &Rules) -> Result<
         None => (*rules.timestamps.start(), *rules.timestamps.end()),
     };
     let mut max_timestamp = NO_TIMESTAMP;
-    let mut untimely = None;
+    let (mut untimely, mut keyless) = (None, None);
     let misplaced = walk(header, payload, rules.inflated_bytes_max, |record| {
         if record.offset_delta != record.index {
             return ControlFlow::Break(record);
         }
         if !(earliest..=latest).contains(&record.timestamp) && record.timestamp != NO_TIMESTAMP {
             untimely.get_or_insert(record);
+        }
+        if rules.needs_keys && !record.has_key {
+            keyless.get_or_insert(record.index);
         }
         max_timestamp = max_timestamp.max(record.timestamp);
         ControlFlow::Continue(())
@@ -174,7 +179,11 @@ fn check_records(header: &BatchHeader, payload: &[u8], rules: &Rules) -> Result<
         return Err(invalid(format!("record {index} has the offset delta {offset_delta}")));
     }
     check_timestamp_type(header, rules)?;
-    let Some(Record { index, timestamp, .. }) = untimely else { return Ok(max_timestamp) };
+    let Some(Record { index, timestamp, .. }) = untimely else {
+        let Some(index) = keyless else { return Ok(max_timestamp) };
+        let message = format!("record {index} has no key, which a compacted topic needs");
+        return Err(Invalid { record: Some(index), ..invalid(message) });
+    };
     let message =
         format!("record {index} has the timestamp {timestamp}, outside {earliest} to {latest}");
     Err(Invalid { code: ErrorCode::INVALID_TIMESTAMP, message, record: Some(index) })

@@ -9,7 +9,7 @@ async fn slips_with_topics_and_restores_are_refused_or_named() {
     cluster.start(1, &[1]);
     cluster.succeeds(1, "kafka user set ada", "");
     let create = "topic create t --voters 1 --kind kafka";
-    cluster.fails(1, &format!("{create} --set cleanup.policy=compact"), "cleanup.policy");
+    cluster.fails(1, &format!("{create} --set cleanup.policy=shred"), "cleanup.policy");
     cluster.fails(1, &format!("{create}-groups"), "internal");
     cluster.fails(1, "topic alter __kafka_cluster --set retention.ms=1", "no other");
     cluster.succeeds(1, create, "");

@@ -211,7 +211,7 @@ func TestFollower(t *testing.T) {
 func TestRefusals(t *testing.T) {
 	ctx := begin(t)
 	Refused(t, "INVALID_CONFIG", func() error {
-		_, err := kadm.NewClient(connect(t)).CreateTopic(ctx, 1, -1, map[string]*string{"cleanup.policy": new("compact")}, Unique())
+		_, err := kadm.NewClient(connect(t)).CreateTopic(ctx, 1, -1, map[string]*string{"cleanup.policy": new("shred")}, Unique())
 		return err
 	})
 	Refused(t, "TRANSACTIONAL_ID_AUTHORIZATION_FAILED", connect(t, kgo.TransactionalID("t")).BeginTransaction)

@@ -26,8 +26,6 @@ var intended = []struct{ api, note, field, kafka, polyraft, reason string }{
 		"Kafka may return a record that DeleteRecords has deleted."},
 	{"DescribeGroups", "rebalancing", "MemberAssignment", "", `""`,
 		"During a rebalance no assignment is in force. Kafka 3 hides the old one too."},
-	{"IncrementalAlterConfigs", "no cleanup policy", "ErrorCode", "", "INVALID_CONFIG",
-		"The only cleanup.policy is delete."},
 }
 
 type difference struct {

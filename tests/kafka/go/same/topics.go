@@ -270,9 +270,6 @@ func (e *episode) incrementalAlterConfigs() {
 	for range 1 + e.IntN(2) {
 		name, value := e.setting()
 		operation := pick[kmsg.IncrementalAlterConfigOp](e, 0, 0, 0, 0, 0, 1, 1, 2, 3)
-		if name == "cleanup.policy" && operation == kmsg.IncrementalAlterConfigOpSubtract {
-			e.note("no cleanup policy")
-		}
 		resource.Configs = append(resource.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: name, Op: operation, Value: value})
 	}
 	request.Resources = append(request.Resources, resource)

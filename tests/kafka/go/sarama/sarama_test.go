@@ -250,8 +250,8 @@ func TestFollower(t *testing.T) {
 
 func TestRefusals(t *testing.T) {
 	Refused(t, "cleanup.policy", func() error {
-		compacted := map[string]*string{"cleanup.policy": new("compact")}
-		return administer(t).CreateTopic(Unique(), &sarama.TopicDetail{NumPartitions: 1, ReplicationFactor: 1, ConfigEntries: compacted}, false)
+		unknown := map[string]*string{"cleanup.policy": new("shred")}
+		return administer(t).CreateTopic(Unique(), &sarama.TopicDetail{NumPartitions: 1, ReplicationFactor: 1, ConfigEntries: unknown}, false)
 	})
 	Refused(t, sarama.ErrTransactionalIDAuthorizationFailed.Error(), func() error {
 		config := sarama.NewConfig()

@@ -150,6 +150,14 @@ impl Sabotage {
         Self::Code(Mutation::BypassesUntold),
     ];
 
+    const OF_COMPACTION: &[Self] = &[
+        Self::Service(ServiceMutation::SmallGainSkipped),
+        Self::Service(ServiceMutation::CheckpointFirst),
+        Self::Service(ServiceMutation::TombstonesAgeFromAppend),
+        Self::Service(ServiceMutation::IndexedByOwnOffset),
+        Self::Service(ServiceMutation::LastBatchDropped),
+    ];
+
     const OF_ETCD: &[Self] = &[
         Self::Service(ServiceMutation::FullDisksIgnored),
         Self::Service(ServiceMutation::LeaseTermIgnored),
@@ -255,6 +263,7 @@ impl Sabotage {
             Workload::Absence => Self::OF_ABSENCE,
             Workload::Waits => Self::OF_WAITS,
             Workload::Kafka => Self::OF_KAFKA,
+            Workload::Compaction => Self::OF_COMPACTION,
             Workload::Etcd => Self::OF_ETCD,
             Workload::Sessions => Self::OF_SESSIONS,
         }

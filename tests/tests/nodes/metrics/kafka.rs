@@ -37,6 +37,13 @@ const OF_A_GROUP: [&str; 3] = [
     "polyraft_kafka_consumer_lag_max_records",
     "polyraft_kafka_rebalances_total",
 ];
+const COMPACTED: [(&str, &str); 2] =
+    [("cleanup.policy", "compact"), ("max.compaction.lag.ms", "1")];
+const OF_A_STALL: [&str; 3] = [
+    "polyraft_kafka_compaction_backlog_bytes",
+    "polyraft_kafka_compaction_overdue_seconds",
+    "polyraft_kafka_retention_overdue_seconds",
+];
 const OF_MISTAKES: [&str; 2] =
     ["polyraft_kafka_connections_closed_total", "polyraft_kafka_errors_total"];
 
@@ -58,6 +65,8 @@ pub(crate) async fn disturb(scraper: &mut Scraper) {
     other.write_i32(i32::MAX).await.expect("a request's length");
     scraper.expect("a client's mistakes", &OF_MISTAKES).await;
     lag_behind(broker, scraper).await;
+    produce(broker, "table", &COMPACTED).await;
+    scraper.expect("replaced records", &["polyraft_kafka_compaction_removed_bytes_total"]).await;
     stall_retention(&server, broker, scraper).await;
     fill_the_map(&server, scraper).await;
     server.stop_with_peers().await;
@@ -106,13 +115,17 @@ async fn lag_behind(broker: SocketAddr, scraper: &mut Scraper) {
     }
 }
 
-/// A batch expires while nothing can be committed.
+/// A batch expires, and another becomes due for compaction, while nothing can be committed.
 async fn stall_retention(server: &Instance, broker: SocketAddr, scraper: &mut Scraper) {
     produce(broker, "brief", &[("retention.ms", "5000")]).await;
+    let lagged = [COMPACTED[0], ("segment.ms", "1"), ("min.compaction.lag.ms", "5000")];
+    let mut client = produce(broker, "lagged", &lagged).await;
+    sleep(Duration::from_millis(10)).await;
+    client.produce("lagged", &batch()).await.expect("it closes the first segment");
     let chaos = server.node().chaos().expect("the shape has it");
     let stall = Fault::from_json(br#"{"kind":"disk","store":"log","stall":true}"#);
     let id = chaos.inject(stall.expect("a good fault")).expect("it keeps every rule");
-    scraper.expect("a stalled disk", &["polyraft_kafka_retention_overdue_seconds"]).await;
+    scraper.expect("a stalled disk", &OF_A_STALL).await;
     chaos.end(id).expect("it was injected");
 }
 

@@ -78,8 +78,8 @@ async fn a_topics_settings_change_together_or_not_at_all() {
     create(broker, with(topic("t", 1, 1), "segment.ms", Some("7"))).await;
     let set = (SET, "retention.ms", Some("5"));
     for (second, code) in [
-        ((SET, "cleanup.policy", Some("compact")), BAD_CONFIG),
-        ((APPEND, "cleanup.policy", Some("compact")), BAD_CONFIG),
+        ((SET, "cleanup.policy", Some("shred")), BAD_CONFIG),
+        ((APPEND, "cleanup.policy", Some("shred")), BAD_CONFIG),
         ((APPEND, "segment.ms", Some("1")), BAD_CONFIG),
         ((SET, "unheard.of", Some("1")), BAD_CONFIG),
         ((SET, "min.insync.replicas", Some("2")), BAD_CONFIG),

@@ -59,7 +59,7 @@ fn refused_topics() -> Vec<(CreatableTopic, ErrorCode)> {
         (topic("c", 0, 0), BAD_FACTOR),
         (topic("d", 1, 2), BAD_FACTOR),
         (topic("e", 1, 257), BAD_FACTOR),
-        (with(topic("f", 0, 0), "cleanup.policy", Some("compact")), BAD_CONFIG),
+        (with(topic("f", 0, 0), "cleanup.policy", Some("shred")), BAD_CONFIG),
         (with(topic("g", 1, 1), "retention.ms", None), BAD_CONFIG),
         (with(topic("h", 1, 1), "min.insync.replicas", Some("2")), BAD_CONFIG),
         (pinned("i", &[(1, &[1])]), BAD_ASSIGNMENT),

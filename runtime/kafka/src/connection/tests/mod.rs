@@ -1,5 +1,6 @@
 //! Requests over sockets to real nodes. This file has the brokers and the client.
 
+mod compaction;
 mod damage;
 mod guards;
 mod hangs;

@@ -17,11 +17,15 @@ impl Client {
     }
 
     async fn delete_before(&mut self, offset: i64) -> i64 {
+        self.try_delete_before(offset).await.unwrap_or(-1)
+    }
+
+    pub(super) async fn try_delete_before(&mut self, offset: i64) -> Result<i64, ErrorCode> {
         let partitions = vec![DeleteRecordsPartition { partition_index: 0, offset }];
         let topics = vec![DeleteRecordsTopic { name: "t".into(), partitions }];
-        self.call(&DeleteRecordsRequest { topics, timeout_ms: 30_000 }).await.topics[0].partitions
-            [0]
-        .low_watermark
+        let answer = self.call(&DeleteRecordsRequest { topics, timeout_ms: 30_000 }).await;
+        let answer = &answer.topics[0].partitions[0];
+        (answer.error_code == NONE).then_some(answer.low_watermark).ok_or(answer.error_code)
     }
 }
 
@@ -243,6 +247,23 @@ async fn a_fetch_takes_what_was_read_ahead() {
     let request = FetchRequest { max_bytes: 15_000, ..fetch(&[0], 1 << 20) };
     let fetched = brokers.logs[0].fetch((&caller, &ahead), 12, request, std::future::pending());
     assert_eq!(fetched.await.response.responses[0].partitions[0].records, Some(marked));
+}
+
+#[tokio::test]
+async fn the_largest_timestamp_is_that_of_a_record_which_is_not_deleted() {
+    let brokers = Brokers::start(1, false, |it| it).await;
+    let mut client = brokers.lead(1, 0).await;
+    for times in [&[900, 800, 100][..], &[300, 200], &[250]] {
+        let records = Vec::from_iter(times.iter().map(|time| (*time, &b"x"[..])));
+        client.produce(1, batch(None, &records)).await.unwrap();
+    }
+    for (start, expected) in
+        [(0, (0, 900)), (1, (1, 800)), (2, (3, 300)), (4, (5, 250)), (6, (-1, -1))]
+    {
+        assert_eq!(client.delete_before(start).await, start);
+        let found = client.offset_at(-3).await;
+        assert_eq!((found.offset, found.timestamp), expected);
+    }
 }
 
 #[tokio::test]

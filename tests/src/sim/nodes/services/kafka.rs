@@ -2,6 +2,7 @@
 //!
 //! The clients use the codec of the crate `kafka-protocol`, which shares nothing with the server's.
 
+mod compaction;
 mod consumer;
 pub(super) mod link;
 mod newcomer;
@@ -22,6 +23,7 @@ use polyraft_kafka::simulation::{Broker, Machines};
 use polyraft_kafka::{KafkaSettings, PARTITION_KIND};
 use tokio::time::{Instant, sleep};
 
+pub use self::compaction::Compaction;
 use self::link::Link;
 use self::records::Told;
 use super::clients::{Client, Clients, RETRY_PAUSE};
@@ -49,6 +51,16 @@ pub struct Kafka {
     shared: Rc<Shared>,
     /// Of the node that starts next.
     machines: Machines,
+    settings: KafkaSettings,
+}
+
+impl Kafka {
+    fn with_users(clients: Rc<Clients>, has_users: bool) -> Self {
+        let ((brokers, told), mut settings) = (Default::default(), KafkaSettings::default());
+        (settings.sasl, settings.group_initial_delay) = (has_users, Duration::ZERO);
+        let shared = Rc::new(Shared { clients, has_users, brokers, told });
+        Self { shared, machines: Machines::default(), settings }
+    }
 }
 
 /// Whether Kafka's clients try again after this error.
@@ -79,9 +91,8 @@ impl Simulated for Kafka {
     const KIND: &str = PARTITION_KIND;
 
     fn new(clients: Rc<Clients>) -> Self {
-        let (has_users, (brokers, told)) = (clients.below(2) == 0, Default::default());
-        let shared = Rc::new(Shared { clients, has_users, brokers, told });
-        Self { shared, machines: Machines::default() }
+        let has_users = clients.below(2) == 0;
+        Self::with_users(clients, has_users)
     }
 
     fn machines(&mut self) -> Arc<ServiceMachines> {
@@ -93,8 +104,7 @@ impl Simulated for Kafka {
     fn start(&mut self, node: &MemoryNode, has_listener: bool) {
         let (shared, id, tasks) = (self.shared.clone(), node.id, Tasks::of(node));
         let (parts, started) = ((node.api.clone(), self.machines.clone()), node.start_ended());
-        let mut settings = KafkaSettings::default();
-        (settings.sasl, settings.group_initial_delay) = (shared.has_users, Duration::ZERO);
+        let settings = self.settings.clone();
         shared.brokers.borrow_mut().remove(&id);
         tasks.clone().spawn(async move {
             started.await;

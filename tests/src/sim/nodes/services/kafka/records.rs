@@ -101,11 +101,15 @@ impl Told {
     }
 }
 
-/// The records from `offset` on, and the partition's end; `None` after a failure.
-pub async fn fetch(link: &mut Link, partition: i32, offset: i64) -> Option<(Vec<Stored>, i64)> {
+/// The batches from an offset on, and the partition's end; `None` after a failure.
+pub async fn fetch_bytes(
+    link: &mut Link,
+    (partition, offset): (i32, i64),
+    bytes_max: i32,
+) -> Option<(Bytes, i64)> {
     link.find_leader(partition).await?;
     let asked = FetchPartition::default().with_partition(partition).with_fetch_offset(offset);
-    let partitions = vec![asked.with_partition_max_bytes(1 << 20)];
+    let partitions = vec![asked.with_partition_max_bytes(bytes_max)];
     let topics = vec![FetchTopic::default().with_topic(topic()).with_partitions(partitions)];
     let request = FetchRequest::default().with_max_wait_ms(300).with_min_bytes(1);
     let answer = link.call(12, &request.with_topics(topics)).await?.responses.remove(0);
@@ -115,7 +119,13 @@ pub async fn fetch(link: &mut Link, partition: i32, offset: i64) -> Option<(Vec<
         link.is_routed = false;
         return None;
     }
-    let (mut bytes, mut found) = (answer.records.clone().unwrap_or_default(), Vec::new());
+    Some((answer.records.clone().unwrap_or_default(), answer.high_watermark))
+}
+
+/// The same with their records.
+pub async fn fetch(link: &mut Link, partition: i32, offset: i64) -> Option<(Vec<Stored>, i64)> {
+    let ((mut bytes, end), mut found) =
+        (fetch_bytes(link, (partition, offset), 1 << 20).await?, Vec::new());
     while bytes.has_remaining() {
         // The decoder does not give a record its batch's append time.
         let time = (&bytes[APPEND_TIME_AT..]).get_i64();
@@ -126,5 +136,5 @@ pub async fn fetch(link: &mut Link, partition: i32, offset: i64) -> Option<(Vec<
             found.push((Record { producer: value.get_u8(), number: value.get_u32() }, time));
         }
     }
-    Some((found, answer.high_watermark))
+    Some((found, end))
 }

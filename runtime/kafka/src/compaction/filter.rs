@@ -1,0 +1,99 @@
+//! Which records of a pass survive. It works on whole batches in memory, and knows nothing of files.
+
+use std::ops::ControlFlow;
+
+use polyraft_service::mutation::Mutation;
+
+use super::key_map::KeyMap;
+use super::plan::Plan;
+use crate::partition::{Checkpoint, batches};
+use crate::records::{self, BatchHeader, Keyed, Unreadable};
+
+pub struct Filter {
+    keys: KeyMap,
+    dirty_from: i64,
+    /// What the pass will have done. A full map lowers its limit.
+    pub checkpoint: Checkpoint,
+}
+
+impl Filter {
+    pub fn new(plan: &Plan, memory_bytes: usize) -> Self {
+        let Plan { dirty_from, limit, ripe_until, .. } = *plan;
+        let keys = KeyMap::new((limit - dirty_from) as u64, memory_bytes);
+        Self {
+            keys,
+            dirty_from,
+            checkpoint: Checkpoint { limit, ripe_until, has_tombstones: false },
+        }
+    }
+
+    /// Notes the keys of the next batches of the log.
+    pub fn map(&mut self, data: &[u8]) -> Result<(), Unreadable> {
+        let Self { keys, dirty_from, checkpoint } = self;
+        for (at, header) in batches(data).filter(|(_, it)| it.last_offset() >= *dirty_from) {
+            let note = |Keyed { offset, key, is_tombstone }: Keyed<'_>| {
+                if let Some(key) = key.filter(|_| offset >= *dirty_from) {
+                    if offset >= checkpoint.limit || !keys.put(key, offset) {
+                        return ControlFlow::Break(offset);
+                    }
+                    checkpoint.has_tombstones |= is_tombstone;
+                }
+                ControlFlow::Continue(())
+            };
+            if let Some(unmapped) = records::each_key(&header, &data[at..at + header.bytes], note)?
+            {
+                checkpoint.limit = checkpoint.limit.min(unmapped);
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether [`Self::survivors`] would differ from `data`.
+    pub fn changes(&self, data: &[u8]) -> Result<bool, Unreadable> {
+        for (at, header) in batches(data) {
+            let stays = self.judge(&header, &data[at..at + header.bytes])?;
+            if stays.contains(&false) || stays.is_empty() && !self.is_last(&header) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// What is left of the batches in `data`.
+    pub fn survivors(&self, data: &[u8]) -> Result<Vec<u8>, Unreadable> {
+        let mut out = Vec::new();
+        for (at, header) in batches(data) {
+            let batch = &data[at..at + header.bytes];
+            let stays = self.judge(&header, batch)?;
+            if stays.contains(&true) || self.is_last(&header) {
+                match stays.contains(&false) {
+                    true => records::rewrite(&header, batch, &stays, &mut out)?,
+                    false => out.extend_from_slice(batch),
+                }
+            }
+        }
+        Ok(out)
+    }
+
+    /// Such a batch stays without records too, since it may be the log's last, and takes consumers to the end.
+    fn is_last(&self, header: &BatchHeader) -> bool {
+        header.last_offset() + 1 >= self.checkpoint.limit && !Mutation::LastBatchDropped.is_on()
+    }
+
+    /// Whether each record stays.
+    fn judge(&self, header: &BatchHeader, batch: &[u8]) -> Result<Vec<bool>, Unreadable> {
+        let mut stays = Vec::new();
+        records::each_key::<()>(header, batch, |record| {
+            stays.push(self.stays(record));
+            ControlFlow::Continue(())
+        })?;
+        Ok(stays)
+    }
+
+    fn stays(&self, Keyed { offset, key, is_tombstone }: Keyed<'_>) -> bool {
+        let is_ripe = is_tombstone && offset < self.checkpoint.ripe_until;
+        let is_latest = |key| self.keys.get(key).is_none_or(|last| last <= offset);
+        offset >= self.checkpoint.limit || !is_ripe && key.is_some_and(is_latest)
+    }
+}

@@ -1,0 +1,66 @@
+//! Whether a partition needs a pass, and how far that may go.
+
+use polyraft_service::mutation::Mutation;
+
+use crate::partition::{Close, Closed, Segment, Summary};
+use crate::topic_settings::TopicSettings;
+
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub struct Plan {
+    /// For an active segment that is older than a segment may become.
+    pub closes: Option<Close>,
+    pub is_due: bool,
+    /// The keys of the records from here up to `limit` are mapped.
+    pub dirty_from: i64,
+    /// The records from here on stay.
+    pub limit: i64,
+    /// Tombstones below this offset go.
+    pub ripe_until: i64,
+    /// Of the records that are mapped.
+    pub dirty_bytes: u64,
+}
+
+impl Plan {
+    /// `now_ms` is 0 while the clock cannot be checked. Nothing then happens that depends on an age.
+    pub fn of(
+        (summary, closed): (&Summary, &Closed),
+        settings: &TopicSettings,
+        now_ms: u64,
+    ) -> Self {
+        let Some(rules) = settings.compaction else { return Self::default() };
+        let age_ms = |time_ms: u64| now_ms.saturating_sub(time_ms);
+        let is_overdue =
+            |it: &Segment| age_ms(it.created_ms) > settings.segment_ms && summary.can_roll;
+        let closes = summary.active.filter(is_overdue).map(|it| Close { file: it.file() });
+
+        let dirty_from = closed.cleaned.until.max(summary.start);
+        let dirty =
+            closed.from(dirty_from).take_while(|it| age_ms(it.appended_ms) >= rules.lag_min_ms);
+        let limit = dirty.clone().last().map_or(dirty_from, |it| it.end);
+        let dirty_bytes = dirty.clone().map(|it| bytes_from(it, dirty_from)).sum::<u64>();
+        let walked = closed.segments.iter().take_while(|it| it.base < limit);
+        let all_bytes = walked.clone().map(Segment::live_bytes).sum::<u64>();
+        let is_dirty = dirty.clone().next().is_some_and(|oldest| {
+            dirty_bytes as f64 >= rules.dirty_ratio * all_bytes as f64
+                || age_ms(oldest.created_ms) > rules.lag_max_ms
+        });
+
+        let ripe_ms =
+            now_ms.checked_sub(rules.tombstones_ms).filter(|_| now_ms >= settings.held_until_ms);
+        let mut ripe_until = ripe_ms.map_or(0, |it| closed.cleaned.ripe_until(it));
+        // An interrupted pass has left records that take space twice.
+        let is_due = is_dirty || ripe_until > 0 || walked.clone().any(|it| it.front > 0);
+        if Mutation::TombstonesAgeFromAppend.is_on() {
+            let old = walked.take_while(|it| Some(it.appended_ms) <= ripe_ms);
+            ripe_until = old.last().map_or(0, |it| it.end).max(ripe_until);
+        }
+        Self { closes, is_due, dirty_from, limit, ripe_until, dirty_bytes }
+    }
+}
+
+/// About as many as a segment has from `offset` on, which is before its end.
+fn bytes_from(segment: &Segment, offset: i64) -> u64 {
+    let share =
+        (segment.end - offset.max(segment.base)) as f64 / (segment.end - segment.base) as f64;
+    (segment.live_bytes() as f64 * share).ceil() as u64
+}

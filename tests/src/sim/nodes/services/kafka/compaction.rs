@@ -1,0 +1,246 @@
+//! A compacted topic: one writer, and readers that read it from its start again and again.
+//!
+//! Only what clients fetch is judged, since a wrong cleaner damages all replicas alike.
+
+mod history;
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes, BytesMut};
+use kafka_protocol::records::{
+    self, Compression, RecordBatchDecoder, RecordBatchEncoder, RecordEncodeOptions, TimestampType,
+};
+use polyraft::{GroupId, NodeId, TopicSpec};
+use polyraft_kafka::PARTITION_KIND;
+use tokio::time::{Instant, sleep};
+
+use self::history::{History, TOMBSTONES_KEPT};
+use super::link::Link;
+use super::records::fetch_bytes;
+use super::{Kafka, Shared, TOPIC, USER, is_retried, producer};
+use crate::harness::memory_node::{MemoryNode, ServiceMachines};
+use crate::sim::nodes::services::Simulated;
+use crate::sim::nodes::services::clients::{Client, Clients, RETRY_PAUSE};
+use crate::sim::nodes::world::World;
+
+const READERS: u8 = 2;
+/// So low that a segment takes several commands, and faults meet passes.
+const CLEANER_BYTES_PER_SECOND: u64 = 8 << 10;
+/// A map of 60 keys, which is often full, or a large one.
+const CLEANER_MEMORY_BYTES: [u64; 2] = [1_600, 1 << 20];
+/// A segment may go between a fetch's lookup and its read, but not this often in a row.
+const EMPTY_FETCHES_MAX: u32 = 10;
+/// The place of the last offset delta in a batch's header.
+const LAST_DELTA_AT: usize = 23;
+
+pub struct Compaction {
+    kafka: Kafka,
+    history: Rc<RefCell<History>>,
+}
+
+impl Simulated for Compaction {
+    const KIND: &str = PARTITION_KIND;
+
+    fn new(clients: Rc<Clients>) -> Self {
+        let (memory_bytes, lag_s) =
+            (CLEANER_MEMORY_BYTES[clients.below(2) as usize], 8 * clients.below(3));
+        let mut kafka = Kafka::with_users(clients, false);
+        kafka.settings.cleaner_bytes_per_second = CLEANER_BYTES_PER_SECOND;
+        kafka.settings.cleaner_memory_bytes = Some(memory_bytes);
+        Self { kafka, history: Rc::new(RefCell::new(History::new(lag_s))) }
+    }
+
+    fn machines(&mut self) -> Arc<ServiceMachines> {
+        self.kafka.machines()
+    }
+
+    fn start(&mut self, node: &MemoryNode, has_listener: bool) {
+        self.kafka.start(node, has_listener);
+    }
+
+    async fn begin(&mut self, world: &mut World) -> Vec<GroupId> {
+        let (shared, api) = (&self.kafka.shared, world.node(NodeId::new(1)).api.clone());
+        // With `delete`, segments that are far apart in time are not merged.
+        let policy = world.dice.pick(&["compact", "compact,delete"]);
+        let spec = TopicSpec::new(TOPIC, PARTITION_KIND)
+            .voters(world.running().len() as u8)
+            .setting("cleanup.policy", policy)
+            .setting("message.timestamp.type", "LogAppendTime")
+            .setting("segment.ms", world.dice.pick(&["1500", "6000"]))
+            .setting("min.cleanable.dirty.ratio", world.dice.pick(&["0.1", "0.5"]))
+            .setting("min.compaction.lag.ms", self.history.borrow().lag.as_millis().to_string())
+            .setting("max.compaction.lag.ms", "25000")
+            .setting("delete.retention.ms", TOMBSTONES_KEPT.as_millis().to_string());
+        let topic = api.create_topic(spec).await.expect("every node runs");
+        let client = |role, number, writes| Client { role, number, home: None, writes };
+        let writer = client("writer", 0, true);
+        shared.clients.spawn(writer, write(shared.clone(), writer, self.history.clone()));
+        for client in (0..READERS).map(|number| client("reader", number, false)) {
+            let mut reader = Reader::new(shared, &self.history);
+            shared.clients.spawn(client, async move {
+                while !reader.shared.clients.is_ending() {
+                    reader.read_all(Some(client)).await;
+                }
+            });
+        }
+        let registry = api.read_metadata().await.expect("every node runs");
+        Vec::from_iter(registry.partition(&topic, 0))
+    }
+
+    fn on_lasting_fault(&mut self, _: NodeId, _: NodeId) {}
+
+    /// In the end the log has the last value of each key, and nothing else.
+    async fn check(&mut self) {
+        let mut reader = Reader::new(&self.kafka.shared, &self.history);
+        while reader.read_all(None).await != self.history.borrow().live_offsets() {
+            self.history.borrow().check();
+            sleep(10 * RETRY_PAUSE).await;
+        }
+        self.history.borrow().check();
+        self.kafka.shared.clients.note("all compacted", String::new);
+    }
+}
+
+/// One batch at a time, with idempotence: so the log has them once and in order. The last ones delete keys.
+async fn write(shared: Rc<Shared>, client: Client, history: Rc<RefCell<History>>) {
+    let (mut link, clients) =
+        (Link::new(shared.clone(), USER, shared.clients.any_node()), &shared.clients);
+    let id = loop {
+        match producer::new_id(&mut link).await {
+            Some(id) => break id,
+            None => sleep(RETRY_PAUSE).await,
+        }
+    };
+    let mut is_last = false;
+    while !is_last {
+        is_last = clients.is_ending();
+        let first = history.borrow().end();
+        let add = |offset: i64| {
+            // Most writes are of a few recent keys, so old segments lose only single records.
+            let recent = offset as u64 / 8;
+            let key = if clients.below(8) == 0 {
+                clients.below(recent + 1)
+            } else {
+                recent + clients.below(4)
+            };
+            let is_tombstone = is_last || clients.below(4) == 0;
+            history.borrow_mut().sent(key, is_tombstone);
+            record(id, offset, key, is_tombstone)
+        };
+        let (records, mut batch) =
+            (Vec::from_iter((first..=first + clients.below(4) as i64).map(add)), BytesMut::new());
+        let options = RecordEncodeOptions { version: 2, compression: Compression::None };
+        RecordBatchEncoder::encode(&mut batch, &records, &options).expect("it is valid");
+        batch[..8].fill(0);
+        let batch = batch.freeze();
+        while produce(&mut link, batch.clone(), first).await.is_none() {
+            sleep(RETRY_PAUSE).await;
+        }
+        history.borrow_mut().acknowledged();
+        clients.step(client, || format!("{} at {first}", records.len()));
+        clients.pause_up_to(400).await;
+    }
+}
+
+/// Its value is its offset.
+fn record(producer_id: i64, offset: i64, key: u64, is_tombstone: bool) -> records::Record {
+    records::Record {
+        transactional: false,
+        control: false,
+        delete_horizon: false,
+        partition_leader_epoch: -1,
+        producer_id,
+        producer_epoch: 0,
+        timestamp_type: TimestampType::Creation,
+        offset,
+        sequence: offset as i32,
+        timestamp: 1,
+        key: Some(key.to_string().into()),
+        value: (!is_tombstone).then(|| offset.to_string().into()),
+        headers: Default::default(),
+    }
+}
+
+async fn produce(link: &mut Link, batch: Bytes, offset: i64) -> Option<()> {
+    link.find_leader(0).await?;
+    let answer = link.call(producer::VERSION, &producer::request(0, batch)).await?;
+    let answer = &answer.responses[0].partition_responses[0];
+    if answer.error_code != 0 {
+        assert!(is_retried(answer.error_code), "the batch at {offset} fails: {answer:?}");
+        link.is_routed = false;
+        return None;
+    }
+    assert_eq!(answer.base_offset, offset, "a batch is lost or doubled");
+    Some(())
+}
+
+struct Reader {
+    shared: Rc<Shared>,
+    link: Link,
+    history: Rc<RefCell<History>>,
+}
+
+impl Reader {
+    fn new(shared: &Rc<Shared>, history: &Rc<RefCell<History>>) -> Self {
+        let link = Link::new(shared.clone(), USER, shared.clients.any_node());
+        Self { shared: shared.clone(), link, history: history.clone() }
+    }
+
+    /// The offsets of all records up to the last that was acknowledged before the call. Each fetch is a step of `client`.
+    async fn read_all(&mut self, client: Option<Client>) -> Vec<i64> {
+        let (clients, (end, _)) =
+            (self.shared.clients.clone(), self.history.borrow().last_acknowledged());
+        let (mut found, mut position, mut empty_fetches) = (Vec::new(), 0, 0);
+        while position < end {
+            let (known_end, as_of) = self.history.borrow().last_acknowledged();
+            let bytes_max = 1 << (8 + clients.below(7));
+            let Some((data, log_end)) = fetch_bytes(&mut self.link, (0, position), bytes_max).await
+            else {
+                sleep(RETRY_PAUSE).await;
+                continue;
+            };
+            empty_fetches =
+                if data.is_empty() && position < log_end { empty_fetches + 1 } else { 0 };
+            assert!(empty_fetches < EMPTY_FETCHES_MAX, "a reader stays at {position} of {log_end}");
+            // A replica that is behind may show what others have removed long ago.
+            position =
+                self.judge(data, position, as_of.filter(|_| log_end >= known_end), &mut found);
+            if let Some(client) = client {
+                clients.step(client, || format!("at {position}"));
+                clients.pause_up_to(100).await;
+            }
+        }
+        sleep(RETRY_PAUSE).await;
+        found
+    }
+
+    /// Notes the records of one fetch, and returns the position after them.
+    fn judge(
+        &self,
+        mut data: Bytes,
+        mut position: i64,
+        as_of: Option<Instant>,
+        found: &mut Vec<i64>,
+    ) -> i64 {
+        let mut history = self.history.borrow_mut();
+        while data.has_remaining() {
+            let end = (&data[..]).get_i64() + i64::from((&data[LAST_DELTA_AT..]).get_i32()) + 1;
+            assert!(end > position, "a batch that ends at {end} follows {position}");
+            let batch = RecordBatchDecoder::decode(&mut data).expect("a valid batch");
+            let asked = position;
+            for fetched in batch.records.into_iter().filter(|it| it.offset >= asked) {
+                assert!(fetched.offset >= position, "offsets fall at {position}");
+                let (key, is_tombstone) = history.seen(position..fetched.offset, as_of);
+                let written = record(0, fetched.offset, key, is_tombstone);
+                assert_eq!((fetched.key, fetched.value), (written.key, written.value));
+                found.push(fetched.offset);
+                position = fetched.offset + 1;
+            }
+            history.missed(position..end);
+            position = end;
+        }
+        position
+    }
+}
