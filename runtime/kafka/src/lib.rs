@@ -37,4 +37,4 @@ mod user_routes;
 pub use cluster::{GROUPS_KIND, PARTITION_KIND};
 pub use service::{KafkaPort, services};
 pub use settings::{KafkaSettings, SettingsError};
-pub use topic_settings::RETENTION_HOLD_SETTING;
+pub use topic_settings::{RETENTION_HOLD_SETTING, WITH_COMPACTION};

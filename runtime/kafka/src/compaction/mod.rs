@@ -11,8 +11,6 @@ mod filter;
 mod key_map;
 mod pass;
 mod plan;
-#[cfg(test)]
-mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -124,3 +122,6 @@ impl Cleaner {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

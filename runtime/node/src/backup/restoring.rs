@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use polyraft_actors::control::maintenance::Refused;
@@ -29,6 +30,8 @@ use super::{
 const CHUNK_BYTES: usize = 1 << 20;
 /// The source of a partition that was made anew.
 const NO_SOURCE: u64 = 1;
+/// How often a restore looks whether a new cluster has raised its version, and the pause between.
+const VERSION_POLLS: (u32, Duration) = (20, Duration::from_millis(250));
 /// The warning of a restore that could not give topics its settings.
 const WITHOUT_SETTINGS: &str = "below cluster version 13, retention may delete restored records at once, and lost offsets are \
      given again: reset the offsets of their consumers";
@@ -49,6 +52,7 @@ pub async fn restore(
     let left_out = history::left_out_partitions(&backup.manifest, &registry);
     let groups = select(&backup, &left_out, &catalogue.cluster, &options)?;
     let restorations = described(&groups, &registry, &options)?;
+    check_version(cluster, &backup.manifest, &restorations, &options).await?;
     let present = codec::decode_registry(&present).unwrap_or_default();
     let may_be_repetition = match options.replace {
         true => !options.anew,
@@ -96,6 +100,32 @@ pub async fn restore(
     }
     let Filled { restored, replaced, skipped, copying, faulted, .. } = filled;
     Ok(Restored { backup, restored, replaced, skipped, copying, faulted, warnings, has_settings })
+}
+
+/// See [`RestoreOptions::state_versions`].
+async fn check_version(
+    cluster: &impl Cluster,
+    manifest: &Manifest,
+    restorations: &[Restoration],
+    options: &RestoreOptions,
+) -> Result<(), BackupError> {
+    let versions = restorations.iter().filter_map(|it| options.state_versions.get(it.kind()));
+    let Some(&needed) = versions.filter(|it| **it <= manifest.cluster_version).max() else {
+        return Ok(());
+    };
+    let mut version = 0;
+    for _ in 0..VERSION_POLLS.0 {
+        version = transfer::catalogue(cluster).await?.0.cluster_version;
+        if version >= needed {
+            return Ok(());
+        }
+        tokio::time::sleep(VERSION_POLLS.1).await;
+    }
+    let advice = "upgrade all nodes, and end any hold by `polyraft cluster raise-version`";
+    let why = format!(
+        "this backup's topics need cluster version {needed}, and the cluster has {version}: {advice}"
+    );
+    Err(Refused(why).into())
 }
 
 /// Whether the registry stores which restores are unfinished.

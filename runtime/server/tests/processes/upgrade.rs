@@ -202,6 +202,25 @@ async fn a_cluster_of_52ba7fb_is_upgraded_with_its_version_held() {
     upgrade_from("OLD_52BA7FB", 10, true).await;
 }
 
+/// Goal: no earlier release takes a compacted topic for one with retention. Method: a backup meets a cluster that holds its version.
+#[test]
+fn compacted_topics_are_neither_created_nor_restored_below_their_version() {
+    let (mut newer, mut held) = (Cluster::new(), Cluster::new());
+    let create = "topic create t --voters 1 --kind kafka --set cleanup.policy=compact";
+    let backups = newer.path("backups").display().to_string();
+    newer.start(1, &[1]);
+    newer.succeeds(1, "kafka user set ada", "");
+    newer.succeeds(1, create, "");
+    newer.succeeds(1, &format!("cluster backup {backups}"), "");
+    held.start_as(new_binary(Some(14)), 1, &[1]);
+    held.succeeds(1, "kafka user set ada", "");
+    held.fails(1, create, "until the cluster has version 15");
+    let restore = format!("cluster restore {backups} --group t");
+    held.fails(1, &restore, "need cluster version 15");
+    held.succeeds(1, "cluster raise-version", "");
+    held.succeeds(1, &restore, "");
+}
+
 /// Goal: the commands around a held version say what to do. Method: a new cluster in which only node 2 holds it.
 #[test]
 fn a_held_version_is_shown_and_raised_by_the_command() {
