@@ -5,6 +5,9 @@ use polyraft_service::mutation::Mutation;
 use crate::partition::{Close, Closed, Segment, Summary};
 use crate::topic_settings::TopicSettings;
 
+/// Clocks that the cluster takes for right differ by less.
+const AHEAD_MAX_MS: u64 = 60_000;
+
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Plan {
     /// For an active segment that is older than a segment may become.
@@ -28,7 +31,12 @@ impl Plan {
         now_ms: u64,
     ) -> Self {
         let Some(rules) = settings.compaction else { return Self::default() };
-        let age_ms = |time_ms: u64| now_ms.saturating_sub(time_ms);
+        // A wrong clock leaves the log's time ahead for long. Ages are then those within the log.
+        let log_ms = summary.newest.map_or(0, |it| it.appended_ms);
+        let age_ms = |time_ms: u64| match now_ms.checked_sub(time_ms) {
+            None if now_ms > 0 && time_ms - now_ms > AHEAD_MAX_MS => log_ms.saturating_sub(time_ms),
+            age_ms => age_ms.unwrap_or(0),
+        };
         let is_overdue =
             |it: &Segment| age_ms(it.created_ms) > settings.segment_ms && summary.can_roll;
         let closes = summary.active.filter(is_overdue).map(|it| Close { file: it.file() });
@@ -45,13 +53,13 @@ impl Plan {
                 || age_ms(oldest.created_ms) > rules.lag_max_ms
         });
 
-        let ripe_ms =
-            now_ms.checked_sub(rules.tombstones_ms).filter(|_| now_ms >= settings.held_until_ms);
-        let mut ripe_until = ripe_ms.map_or(0, |it| closed.cleaned.ripe_until(it));
+        let may_ripen = now_ms > 0 && now_ms >= settings.held_until_ms;
+        let is_ripe = |time_ms| may_ripen && age_ms(time_ms) >= rules.tombstones_ms;
+        let mut ripe_until = closed.cleaned.ripe_until(is_ripe);
         // An interrupted pass has left records that take space twice.
         let is_due = is_dirty || ripe_until > 0 || walked.clone().any(|it| it.front > 0);
         if Mutation::TombstonesAgeFromAppend.is_on() {
-            let old = walked.take_while(|it| Some(it.appended_ms) <= ripe_ms);
+            let old = walked.take_while(|it| is_ripe(it.appended_ms));
             ripe_until = old.last().map_or(0, |it| it.end).max(ripe_until);
         }
         Self { closes, is_due, dirty_from, limit, ripe_until, dirty_bytes }

@@ -57,6 +57,20 @@ fn the_shortest_lag_limits_a_pass_and_a_doubtful_clock_ripens_nothing() {
     assert_eq!((without_clock.limit, without_clock.ripe_until), (40, 0));
 }
 
+#[test]
+fn ages_are_those_within_a_log_whose_time_is_far_ahead() {
+    let segment = |at: i64| {
+        let appended_ms = 1_000_000 + 1_000 * at as u64;
+        Segment { base: at, end: at + 1, bytes: 1, appended_ms, ..Segment::default() }
+    };
+    let closed = Closed { segments: (0..4).map(segment).collect(), ..Closed::default() };
+    let summary = Summary { newest: Some(segment(4)), ..Summary::default() };
+    let stored = [("cleanup.policy", "compact"), ("min.compaction.lag.ms", "3000")];
+    let settings = TopicSettings::from_stored(&stored.map(|(a, b)| (a.into(), b.into())).into());
+    let limit = |now_ms| Plan::of((&summary, &closed), &settings, now_ms).limit;
+    assert_eq!([0, 5_000, 996_000].map(limit), [0, 2, 0]);
+}
+
 fn offsets(data: &[u8]) -> Vec<i64> {
     let mut offsets = Vec::new();
     for (at, header) in batches(data) {

@@ -142,9 +142,9 @@ impl Cleaned {
         }
     }
 
-    /// The offset below which tombstones have been alone since `time_ms` or earlier; 0 if there are none.
-    pub fn ripe_until(&self, time_ms: u64) -> i64 {
-        self.marks.iter().take_while(|it| it.time_ms <= time_ms).last().map_or(0, |it| it.limit)
+    /// The offset below which tombstones have been alone since a time that `is_ripe`; 0 if there are none.
+    pub fn ripe_until(&self, is_ripe: impl Fn(u64) -> bool) -> i64 {
+        self.marks.iter().take_while(|it| is_ripe(it.time_ms)).last().map_or(0, |it| it.limit)
     }
 }
 
@@ -157,7 +157,7 @@ mod tests {
         const KEPT_MS: u64 = 1_000;
         let (mut cleaned, mut removed_until) = (Cleaned::default(), 0);
         for now_ms in 1..10 * KEPT_MS {
-            let ripe_until = cleaned.ripe_until(now_ms.saturating_sub(KEPT_MS));
+            let ripe_until = cleaned.ripe_until(|time_ms| time_ms + KEPT_MS <= now_ms);
             cleaned
                 .add(Checkpoint { limit: now_ms as i64, ripe_until, has_tombstones: true }, now_ms);
             removed_until = removed_until.max(ripe_until as u64);

@@ -21,10 +21,13 @@ use super::link::Link;
 use super::records::fetch_bytes;
 use super::{Kafka, Shared, TOPIC, USER, is_retried, producer};
 use crate::harness::memory_node::{MemoryNode, ServiceMachines};
-use crate::sim::nodes::services::Simulated;
+use crate::sim::nodes::lasting::fault::Fault;
 use crate::sim::nodes::services::clients::{Client, Clients, RETRY_PAUSE};
+use crate::sim::nodes::services::{Simulated, fault_of};
 use crate::sim::nodes::world::World;
 
+/// No wrong clock is ahead by as much.
+const YEAR_MS: u64 = 365 * 86_400_000;
 const READERS: u8 = 2;
 /// So low that a segment takes several commands, and faults meet passes.
 const CLEANER_BYTES_PER_SECOND: u64 = 8 << 10;
@@ -37,6 +40,7 @@ const LAST_DELTA_AT: usize = 23;
 
 pub struct Compaction {
     kafka: Kafka,
+    began: Instant,
     history: Rc<RefCell<History>>,
 }
 
@@ -49,7 +53,7 @@ impl Simulated for Compaction {
         let mut kafka = Kafka::with_users(clients, false);
         kafka.settings.cleaner_bytes_per_second = CLEANER_BYTES_PER_SECOND;
         kafka.settings.cleaner_memory_bytes = Some(memory_bytes);
-        Self { kafka, history: Rc::new(RefCell::new(History::new(lag_s))) }
+        Self { kafka, began: Instant::now(), history: Rc::new(RefCell::new(History::new(lag_s))) }
     }
 
     fn machines(&mut self) -> Arc<ServiceMachines> {
@@ -57,6 +61,8 @@ impl Simulated for Compaction {
     }
 
     fn start(&mut self, node: &MemoryNode, has_listener: bool) {
+        // A simulated clock begins anew at each start, and no age could then be judged.
+        node.clock.step_wall(self.began.elapsed().as_millis() as i64);
         self.kafka.start(node, has_listener);
     }
 
@@ -64,7 +70,9 @@ impl Simulated for Compaction {
         let (shared, api) = (&self.kafka.shared, world.node(NodeId::new(1)).api.clone());
         // With `delete`, segments that are far apart in time are not merged.
         let policy = world.dice.pick(&["compact", "compact,delete"]);
+        self.history.borrow_mut().trusts_clocks = fault_of(world.run.seed) != Fault::WrongStamp;
         let spec = TopicSpec::new(TOPIC, PARTITION_KIND)
+            .setting("retention.ms", YEAR_MS.to_string())
             .voters(world.running().len() as u8)
             .setting("cleanup.policy", policy)
             .setting("message.timestamp.type", "LogAppendTime")
@@ -91,10 +99,11 @@ impl Simulated for Compaction {
 
     fn on_lasting_fault(&mut self, _: NodeId, _: NodeId) {}
 
-    /// In the end the log has the last value of each key, and nothing else.
+    /// In the end the log has the last value of each key, and nothing else, unless its time is a month ahead.
     async fn check(&mut self) {
         let mut reader = Reader::new(&self.kafka.shared, &self.history);
-        while reader.read_all(None).await != self.history.borrow().live_offsets() {
+        let trusts_clocks = self.history.borrow().trusts_clocks;
+        while reader.read_all(None).await != self.history.borrow().live_offsets() && trusts_clocks {
             self.history.borrow().check();
             sleep(10 * RETRY_PAUSE).await;
         }

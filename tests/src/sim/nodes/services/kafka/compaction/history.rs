@@ -14,6 +14,8 @@ const CLOCK_ERROR: Duration = Duration::from_secs(5);
 pub struct History {
     /// The topic's `min.compaction.lag.ms`.
     pub lag: Duration,
+    /// False if all of them jump: nothing can then be known of ages.
+    pub trusts_clocks: bool,
     /// By offset.
     records: Vec<Written>,
     acknowledged: usize,
@@ -30,7 +32,12 @@ struct Written {
 
 impl History {
     pub fn new(lag_s: u64) -> Self {
-        Self { lag: Duration::from_secs(lag_s), records: Vec::new(), acknowledged: 0 }
+        Self {
+            lag: Duration::from_secs(lag_s),
+            trusts_clocks: true,
+            records: Vec::new(),
+            acknowledged: 0,
+        }
     }
 
     pub fn end(&self) -> i64 {
@@ -80,9 +87,10 @@ impl History {
     pub fn check(&self) {
         for (offset, record) in self.records.iter().enumerate() {
             let Some(missed) = record.first_missed else { continue };
+            let age = missed - record.sent;
             assert!(
-                missed + CLOCK_ERROR >= record.sent + self.lag,
-                "offset {offset} goes within the lag"
+                age + CLOCK_ERROR >= self.lag || !self.trusts_clocks,
+                "offset {offset} goes after {age:?}"
             );
             let of_key = |it: &&Written| it.key == record.key;
             if self.records[offset + 1..].iter().find(of_key).is_some_and(|it| it.sent <= missed) {
@@ -97,7 +105,11 @@ impl History {
             let alone_since = values.filter_map(|it| it.last_seen).chain([record.sent]).max();
             let is_ripe =
                 alone_since.is_some_and(|it| missed + CLOCK_ERROR >= it + TOMBSTONES_KEPT);
-            assert!(is_ripe, "a reader may miss the deletion of key {}, at {offset}", record.key);
+            assert!(
+                is_ripe || !self.trusts_clocks,
+                "a reader may miss the deletion of key {}, at {offset}",
+                record.key
+            );
         }
     }
 }
