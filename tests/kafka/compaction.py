@@ -19,7 +19,7 @@ sys.dont_write_bytecode = True
 
 from checks.rig import use_python_clients  # noqa: E402
 from cluster import Cluster, require, wait_for  # noqa: E402
-from raw_client import Client  # noqa: E402
+from raw_client import Client, whole_batches  # noqa: E402
 from script import MIB, anonymous_bytes, disk_bytes, flags, mebibytes, run, say  # noqa: E402
 
 use_python_clients()
@@ -108,19 +108,22 @@ def updates(cluster: Cluster, is_small: bool) -> None:
 
 def many_keys(cluster: Cluster, is_small: bool) -> None:
     keys, size = 100_000 if is_small else 5_000_000, 10
-    Client(cluster.bootstrap).create_topic(TOPIC, 1)
+    client = Client(cluster.bootstrap)
+    client.create_topic(TOPIC, 1)
     write(cluster, 2 * keys, keys, size)
     before = [anonymous_bytes(node.pid) for node in cluster.nodes]
-    grown, full = 0, cluster.nodes[0].metrics().total("polyraft_kafka_log_bytes")
+    grown = 0
     cluster.cli("topic", "alter", TOPIC, "--set", "cleanup.policy=compact", "--set", "max.compaction.lag.ms=1000")
 
     def has_shrunk() -> bool:
         nonlocal grown
         grown = max(grown, *(anonymous_bytes(node.pid) - old for node, old in zip(cluster.nodes, before, strict=True)))
-        return cluster.nodes[0].metrics().total("polyraft_kafka_log_bytes") < 0.55 * full and is_compacted(cluster)
+        client.leaders(TOPIC)
+        first = whole_batches(client.fetch(TOPIC, 0, 0, 1)[1])
+        return bool(first) and first[0][0].stop > keys and is_compacted(cluster)
 
     took = wait_for("half of the records to go", has_shrunk, WAIT_S, 0.2)
-    say(f"{mebibytes([full])} compacted in {took:.0f} s; a node grew by {mebibytes([grown])} at most")
+    say(f"compacted in {took:.0f} s; a node grew by {mebibytes([grown])} at most")
     require(grown <= 2 * CLEANER_BYTES, "a node has grown by too much")
     found = check_table(cluster, 2 * keys, keys, size)
     require(found == keys, f"{found} records are left of {keys} keys")
