@@ -152,7 +152,9 @@ def fill_and_recover(cluster: Cluster, disks: list[Disk], case: str, retention_s
             disk.fill()
     wait_for("KAFKA_STORAGE_ERROR", lambda: writer.write() == STORAGE_ERROR, 300, 0)
     say(f"  refused after {mebibytes([writer.written_bytes])}; free: {mebibytes(disk.free_bytes() for disk in disks)}")
-    require(set(writer.errors) <= {STORAGE_ERROR, REQUEST_TIMED_OUT}, f"errors by code: {dict(writer.errors)}")
+    # The leader moves away from a disk that is full before the others.
+    retried = {STORAGE_ERROR, REQUEST_TIMED_OUT, NOT_LEADER_OR_FOLLOWER}
+    require(set(writer.errors) <= retried, f"errors by code: {dict(writer.errors)}")
     span = consume(writer)
     require(not by_time or time.monotonic() < expiry, "the records expired too soon: raise --retention-seconds")
     require(span.start == 0, f"records before {span.start} are gone too early")
