@@ -72,7 +72,8 @@ impl Retention {
     /// Sets the gauges, and returns the partitions that are due and led here.
     fn sweep(&mut self, tails: Vec<Arc<Tail>>) -> Vec<(GroupHandle, Arc<Tail>)> {
         let (node, earlier) = (&self.cluster.node, std::mem::take(&mut self.due));
-        let (registry, now_ms) = (node.metadata(), self.cluster.expiry_ms());
+        // The gauges count by any clock. Only a checked one removes records.
+        let (registry, now_ms) = (node.metadata(), self.cluster.now_ms());
         let (mut by_topic, mut bytes, mut led, mut compacted) =
             (HashMap::new(), 0, Vec::new(), Vec::new());
         for tail in tails {

@@ -59,7 +59,7 @@ impl Cleaner {
         let (mut earlier, now, mut backlog) = (std::mem::take(&mut self.due), Instant::now(), 0);
         for (tail, settings) in compacted {
             let (summary, closed) = tail.with_closed();
-            let plan = Plan::of((&summary, &closed), &settings, self.cluster.expiry_ms());
+            let plan = Plan::of((&summary, &closed), &settings, self.cluster.now_ms());
             if plan.is_due || plan.closes.is_some() {
                 backlog += plan.dirty_bytes;
                 let progress = (closed.cleaned.until, closed.cleaned.marks.len());
