@@ -98,7 +98,10 @@ impl Stage {
             layout,
             flood: None,
             unread: None,
-            _kafka_traffic: KafkaTraffic::start(&brokers, &[Habit::Producer, Habit::Updater, Habit::Consumer]),
+            _kafka_traffic: KafkaTraffic::start(
+                &brokers,
+                &[Habit::Producer, Habit::Updater, Habit::Consumer],
+            ),
             brokers,
             misbehaving: None,
             traffic,
