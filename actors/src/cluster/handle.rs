@@ -25,6 +25,8 @@ pub(crate) struct ClusterHandle {
     pub is_registry_silent: AtomicBool,
     /// Set once the view has the copy that an earlier process may have saved.
     pub saved_registry_read: tokio::sync::OnceCell<()>,
+    /// The last revision of the registry that needs no saving. Locked while one is saved.
+    pub saved_revision: tokio::sync::Mutex<u64>,
     /// Whether the replicas that the node had at its start, or replaces, have voted.
     pub has_arrived: AtomicBool,
     /// Whether the program has asked for a registry.

@@ -27,7 +27,7 @@ pub mod readiness;
 pub mod reconciler;
 pub mod registry_client;
 mod repair;
-mod saved_registry;
+pub mod saved_registry;
 pub mod scrub;
 mod step_aside;
 mod steps;

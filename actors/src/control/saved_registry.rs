@@ -1,18 +1,18 @@
-//! Saved registry: while no quorum of the registry answers, a node keeps on its disk the revision that it has read and no own replica has.
+//! Saved registry: a node keeps on its disk the revision of the registry that it has read and no own replica has.
 //!
-//! It may be the last node with those changes, and a recovery takes its topics from there.
+//! It may become the last node with those changes, and a recovery takes its topics from there.
 //!
-//! Promise: each revision is written once, unless that fails. The copy is deleted when a quorum answers again. Only the data
-//! directory that has written a copy reads it.
+//! Promise: a revision is written within a round, or at a clean stop. The copy is deleted at a revision that the node's
+//! replica has. Only the data directory that has written a copy reads it.
 
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use polyraft_core::cluster::registry::codec;
 use polyraft_core::cluster::registry::feed::Update;
-use polyraft_core::cluster::registry::{Registry, codec};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::control::maintenance::blocking;
 use crate::control::registry_client::own_revision;
@@ -21,40 +21,47 @@ use crate::node::node_parts::NodeParts;
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 /// After the disk has failed.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// How long a stop waits for the disk.
+const STOP_WAIT: Duration = Duration::from_secs(5);
 
 /// Never ends.
 pub(crate) async fn run(parts: Arc<NodeParts>) {
-    // The last revision that needs no saving; 0 after a deletion. An earlier process may have left a copy.
-    let mut settled = None;
     loop {
         sleep(ROUND_INTERVAL).await;
-        let view = parts.registry_view();
-        if !parts.slots.cluster.is_registry_silent.load(Relaxed) {
-            if view.age().is_some() && settled != Some(0) && save(&parts, None).await {
-                settled = Some(0);
-            }
-        } else if let Some(known) = view.newest().filter(|it| Some(it.revision()) > settled) {
-            let revision = Some(known.revision());
-            let is_needed =
-                !parts.peers().is_empty() && own_revision(&parts, &known).await < revision;
-            if !is_needed || save(&parts, Some(known)).await {
-                settled = revision;
-            }
+        if let Err(error) = save(&parts).await {
+            tracing::warn!(%error, "this node's copy of the registry cannot be written or deleted, and is tried again");
+            sleep(RETRY_PAUSE).await;
         }
     }
 }
 
-/// Returns false, after a pause, if that has failed.
-async fn save(parts: &NodeParts, registry: Option<Arc<Registry>>) -> bool {
+/// Saves what the last round has not. Call it while the node's replicas still run.
+pub async fn save_before_stop(parts: &NodeParts) {
+    let saved = timeout(STOP_WAIT, save(parts)).await;
+    if let Err(error) = saved.unwrap_or_else(|late| Err(late.into())) {
+        tracing::warn!(%error, "this node stops without saving its copy of the registry");
+    }
+}
+
+/// Brings the disk as far as this node's view.
+async fn save(parts: &NodeParts) -> io::Result<()> {
+    let (cluster, view) = (&parts.slots.cluster, parts.registry_view());
+    let mut settled = cluster.saved_revision.lock().await;
+    // Until then, the copy of an earlier process may be newer than the view.
+    let is_current = view.age().is_some() || cluster.is_registry_silent.load(Relaxed);
+    let Some(known) = view.newest().filter(|it| is_current && it.revision() > *settled) else {
+        return Ok(());
+    };
+    let revision = known.revision();
+    let is_needed = !parts.peers().is_empty() && own_revision(parts, &known).await < Some(revision);
     let (register, data) = (parts.register.clone(), parts.data.to_le_bytes());
     let write = move || {
-        let copy = registry.map(|it| [&data[..], &codec::encode_registry(&it)].concat());
+        let copy = is_needed.then(|| [&data[..], &codec::encode_registry(&known)].concat());
         register.save_registry(copy.as_deref())
     };
-    let Ok(Err(error)) = blocking(parts, write).await else { return true };
-    tracing::warn!(%error, "this node's copy of the registry cannot be written or deleted, and is tried again");
-    sleep(RETRY_PAUSE).await;
-    false
+    blocking(parts, write).await.map_err(io::Error::other)??;
+    *settled = revision;
+    Ok(())
 }
 
 /// Brings this node's view as far as the copy that an earlier process has left. Only the first call reads it.

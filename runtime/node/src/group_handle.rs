@@ -296,8 +296,8 @@ impl GroupHandle {
     /// Source: Raft thesis §6.4.
     ///
     /// # Errors
-    /// See [`ReadError`]. A read may always be repeated. A replica without a leader gives up after three election timeouts,
-    /// with [`ReadError::TimedOut`]; only a deadline beyond the configured one is waited for in full.
+    /// See [`ReadError`]. A read may always be repeated. Without a leader it fails with [`ReadError::TimedOut`], in the last
+    /// second of its deadline.
     ///
     /// # Cancellation
     /// Dropping the future is safe.
@@ -439,10 +439,10 @@ impl GroupHandle {
         let (asked, mut left) = (tokio::time::Instant::now(), self.deadline);
         let outcome = loop {
             let outcome = self.group.read(query.clone(), freshness, left).await;
-            let Err(ReadError::TimedOut { group, deadline }) = outcome else { break outcome };
-            // A replica gives up after three election timeouts, and names the configured deadline.
+            let Err(ReadError::TimedOut { group, .. }) = outcome else { break outcome };
+            // A replica gives up after three election timeouts. An election on slow disks may take longer.
             left = self.deadline.saturating_sub(asked.elapsed());
-            if deadline >= self.deadline || left < Duration::from_secs(1) {
+            if left < Duration::from_secs(1) {
                 break Err(ReadError::TimedOut { group, deadline: self.deadline });
             }
         };

@@ -30,6 +30,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
+use polyraft_actors::control::saved_registry;
 use polyraft_actors::directory::GroupCell;
 use polyraft_actors::directory::creation::{AskedBy, CreateAndStart};
 use polyraft_actors::directory::router::GroupRouter;
@@ -580,6 +581,7 @@ impl Node {
     pub async fn stop(&self) {
         self.hand_over().await;
         let parts = &self.inner.parts;
+        saved_registry::save_before_stop(parts).await;
         parts.stop_supervision();
         parts.directory.close();
         if let Some(adapters) = self.adapters() {

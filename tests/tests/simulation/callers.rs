@@ -56,6 +56,26 @@ fn cancelled_polls_of_a_feed_leave_one_query_and_it_takes_no_room_from_reads() {
 }
 
 #[test]
+fn a_read_outlasts_a_long_election_within_the_configured_deadline() {
+    simulate(async {
+        let mut options = MemoryOptions::new(Threads::One, 1);
+        let election = options.settings.tick * options.settings.election_ticks as u32;
+        options.settings.read_deadline = DEADLINE;
+        let (cluster, group) = (MemoryCluster::start(3, options), GroupId::new(1));
+        cluster.create_group(group).await;
+        let follower = 1 + cluster.leader(group, DEADLINE).await % 3;
+        let handle = cluster.node(follower).group(group).with_deadline(DEADLINE);
+        cluster.isolate(follower, true);
+        let heal = async {
+            sleep(5 * election).await;
+            cluster.isolate(follower, false);
+        };
+        tokio::join!(handle.read(""), heal).0.expect("a leader was found in time");
+        cluster.stop().await;
+    });
+}
+
+#[test]
 fn a_leader_that_is_cut_off_fails_its_queued_pipeline_long_before_the_deadline() {
     simulate(async {
         let (cluster, group) =

@@ -14,7 +14,7 @@ use polyraft_core::maintenance::proto::call::Kind;
 use polyraft_core::wire::heartbeat_wire::{HeartbeatFrame, is_heartbeat_frame};
 use polyraft_tests::harness::ledger::command;
 use polyraft_tests::harness::memory_node::{
-    MemoryCluster, MemoryOptions, NodeRemains, Threads, settings, simulate, wait_until,
+    MemoryCluster, MemoryNode, MemoryOptions, NodeRemains, Threads, settings, simulate, wait_until,
 };
 use polyraft_tests::sim::scale::Scale;
 
@@ -330,6 +330,33 @@ fn survivors_keep_the_settings_that_they_have_read_across_a_restart() {
         assert_eq!(later_topics(&survivor.read_metadata().await.unwrap()), 80);
         tokio::time::sleep(DEADLINE).await;
         assert!(records.iter().all(|it| it.lock().registry.is_none()), "a quorum has them");
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_node_without_a_replica_of_the_registry_saves_it_beside_a_quorum_and_at_its_stop() {
+    simulate(async {
+        let mut cluster = start("aaaaaaaa").await;
+        let has_none = |it: &&MemoryNode| it.status(REGISTRY_GROUP).is_none();
+        let id = cluster.nodes.iter().find(has_none).expect("it has seven at most").id.get();
+        let remains = cluster.crash_node(id).await;
+        let records = remains.records.clone();
+        cluster.restart(id, remains);
+        let is_saved = |name: &str| {
+            let copy = records.lock().registry.clone().unwrap_or_default();
+            copy.windows(name.len()).any(|it| it == name.as_bytes())
+        };
+        let node = cluster.node(id).started().await;
+        node.create_topic(spec("first-topic")).await.unwrap();
+        wait_until("a copy", Duration::from_secs(1), || is_saved("first-topic")).await;
+
+        records.lock().registry_failures = u32::MAX;
+        node.create_topic(spec("second-topic")).await.unwrap();
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        records.lock().registry_failures = 0;
+        node.stop().await;
+        assert!(is_saved("second-topic"));
         cluster.stop().await;
     });
 }

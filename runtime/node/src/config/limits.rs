@@ -17,7 +17,7 @@ pub struct LimitsConfig {
     /// Groups on this node; one more is a typed error, and 80 % a warning. From 1. Default
     /// 20,000: twice what is tested, so that a move of groups between nodes has room.
     pub groups_max: usize,
-    /// Deadline of a proposal that brings none of its own; queueing counts. 1 ms to 1 h.
+    /// Deadline of a proposal or a read that brings none of its own; queueing counts. 1 ms to 1 h.
     /// Default 5 s: longer than one election on the default profile.
     pub proposal_deadline: Duration,
     /// Entries kept in a log once every replica has them and they are durably applied here. Entries

@@ -29,7 +29,7 @@ pub struct Kept {
     pub newcomers: BTreeMap<NodeId, Replacement>,
     /// Directories that recoveries have given up.
     pub given_up: BTreeSet<(NodeId, u64)>,
-    /// The copy of the registry from a time without its quorum.
+    /// The copy of the registry, where no own replica has it.
     pub registry: Option<Vec<u8>>,
     /// How many of its next writes fail.
     pub registry_failures: u32,
