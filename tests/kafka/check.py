@@ -35,6 +35,9 @@ CHECKS: dict[str, tuple[str, str, list[str], bool]] = {
     "sarama": ("go_clients", "sarama", ["go"], False),
     "secure": ("secure", "check", ["java", "mvn", "openssl"], True),
     "kafka-python-suite": ("suite", "check", ["openssl"], True),
+    "franz-go-suite": ("go_clients", "franz_go_suite", ["go"], False),
+    "applications": ("applications", "check", ["java", "mvn"], True),
+    "moving-in": ("moving_in", "check", ["java", "mvn"], True),
     "same": ("go_clients", "same", ["java", "mvn", "go"], False),
 }
 

@@ -38,11 +38,11 @@ def value_of(number: int, size: int) -> bytes:
     return b"%d" % number + b" " * size
 
 
-def write(cluster: Cluster, records: int, keys: int, size: int) -> None:
+def write(bootstrap: str, records: int, keys: int, size: int) -> None:
     """Record N has the key N modulo `keys`."""
     errors: list[object] = []
     settings = {"enable.idempotence": True, "delivery.report.only.error": True, "linger.ms": 20, "log_level": 0}
-    producer: Any = Producer({"bootstrap.servers": cluster.bootstrap, **settings})
+    producer: Any = Producer({"bootstrap.servers": bootstrap, **settings})
     began = time.monotonic()
     for number in range(records):
         while len(producer) > 50_000:
@@ -85,7 +85,7 @@ def updates(cluster: Cluster, is_small: bool) -> None:
     client, size, is_written = Client(cluster.bootstrap), 1024, threading.Event()
     client.create_topic(TOPIC, 1, {"cleanup.policy": "compact", "segment.bytes": segment})
     kills = 0
-    writer = threading.Thread(target=lambda: (write(cluster, records, keys, size), is_written.set()))
+    writer = threading.Thread(target=lambda: (write(cluster.bootstrap, records, keys, size), is_written.set()))
     writer.start()
     while writer.is_alive():
         writer.join(1 if is_small and not kills else KILL_INTERVAL_S)
@@ -110,7 +110,7 @@ def many_keys(cluster: Cluster, is_small: bool) -> None:
     keys, size = 100_000 if is_small else 5_000_000, 10
     client = Client(cluster.bootstrap)
     client.create_topic(TOPIC, 1)
-    write(cluster, 2 * keys, keys, size)
+    write(cluster.bootstrap, 2 * keys, keys, size)
     before = [anonymous_bytes(node.pid) for node in cluster.nodes]
     grown = 0
     cluster.cli("topic", "alter", TOPIC, "--set", "cleanup.policy=compact", "--set", "max.compaction.lag.ms=1000")

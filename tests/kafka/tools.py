@@ -46,30 +46,42 @@ def cached(name: str, inputs: Sequence[Path], fill: Callable[[Path], object]) ->
     return folder
 
 
-@functools.cache
-def kafka_classpath() -> str:
-    """The class path of Kafka's broker and tools."""
+def jars(name: str, pom: Path) -> Path:
     need("java", "mvn")
-    pom = HERE / "pom.xml"
 
     def fetch(folder: Path) -> None:
         goal = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies"
         command = ["mvn", "--batch-mode", "--quiet", "--file", str(pom), goal, f"-DoutputDirectory={folder}"]
         subprocess.run(command, check=True, stdout=sys.stderr)
 
-    return str(cached("jars", [pom], fetch) / "*")
+    return cached(name, [pom], fetch)
+
+
+@functools.cache
+def kafka_classpath() -> str:
+    """The class path of Kafka's broker and tools."""
+    return str(jars("jars", HERE / "pom.xml") / "*")
+
+
+@functools.cache
+def application_jars() -> Path:
+    """The folder with Kafka Streams, MirrorMaker and Debezium."""
+    return jars("application-jars", HERE / "applications" / "pom.xml")
 
 
 def kafka_version() -> str:
     return next(Path(kafka_classpath()).parent.glob("kafka-tools-[0-9]*.jar")).stem.removeprefix("kafka-tools-")
 
 
-def java_tool(main_class: str, args: Sequence[str], jvm: Sequence[str] = SMALL_JVM) -> list[str]:
+def java_tool(
+    main_class: str, args: Sequence[str], jvm: Sequence[str] = SMALL_JVM, *, with_applications: bool = False
+) -> list[str]:
     """The command line of a tool. A class that begins with a capital is one of org.apache.kafka.tools."""
     if main_class[0].isupper():
         main_class = f"org.apache.kafka.tools.{main_class}"
     logging = f"-Dlog4j2.configurationFile={HERE / 'log4j2.properties'}"
-    return ["java", *jvm, logging, "-cp", kafka_classpath(), main_class, *args]
+    path = f"{kafka_classpath()}:{application_jars()}/*" if with_applications else kafka_classpath()
+    return ["java", *jvm, logging, "-cp", path, main_class, *args]
 
 
 def answers(port: int) -> bool:

@@ -79,13 +79,35 @@ pub async fn commit(
     parts: &Arc<NodeParts>,
     make: impl Fn(&Registry) -> Result<Command, MetadataError>,
 ) -> Result<(Command, Accepted), MetadataError> {
-    let (until, mut why) =
-        (Instant::now() + CALL_MAX, "earlier calls of this node wait for it".to_owned());
+    let until = Instant::now() + CALL_MAX;
     // One at a time, so that each plan counts the replicas of those before.
     let Ok(_turn) = timeout_at(until, parts.slots.cluster.metadata_calls.lock()).await else {
+        let why = "earlier calls of this node wait for it".to_owned();
         return Err(RegistryError::Unavailable(why).into());
     };
-    why = format!("no answer within {CALL_MAX:?}");
+    commit_until(parts, make, until).await
+}
+
+/// The same for a command that places no replica. Many of these may be under way, and then share entries.
+///
+/// # Errors
+/// That of `make`, or the registry's.
+///
+/// # Cancellation
+/// Dropping the future is safe. The command may be carried out all the same.
+pub async fn commit_unplanned(
+    parts: &Arc<NodeParts>,
+    make: impl Fn(&Registry) -> Result<Command, MetadataError>,
+) -> Result<(Command, Accepted), MetadataError> {
+    commit_until(parts, make, Instant::now() + CALL_MAX).await
+}
+
+async fn commit_until(
+    parts: &Arc<NodeParts>,
+    make: impl Fn(&Registry) -> Result<Command, MetadataError>,
+    until: Instant,
+) -> Result<(Command, Accepted), MetadataError> {
+    let mut why = format!("no answer within {CALL_MAX:?}");
     let outcome = timeout_at(until, attempts(parts, make, &mut why)).await;
     let committed = outcome.map_err(|_| RegistryError::Unavailable(why))??;
     let read_back = async {

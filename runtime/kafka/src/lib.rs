@@ -15,6 +15,7 @@
 
 mod admin;
 mod cluster;
+mod cluster_defaults;
 mod compaction;
 mod connection;
 mod consumers;

@@ -21,7 +21,6 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval is a multiple with more replicas than this, or the sweeps would be a tenth of an idle node's work.
 const REPLICAS_PER_INTERVAL: usize = 2_000;
 const INTERVALS_MAX: usize = 5;
-const REGISTRY_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Proposals at once. The others wait for the next sweep.
 const TRIMS_MAX: usize = 1_024;
 
@@ -60,7 +59,7 @@ impl Retention {
             let intervals = (tails.len() / REPLICAS_PER_INTERVAL).clamp(1, INTERVALS_MAX);
             let mut led = self.sweep(tails);
             if !led.is_empty()
-                && let Some(registry) = self.current_settings().await
+                && let Some(registry) = self.cluster.registry_for_removals().await
             {
                 self.hold_after_recovery(&mut led);
                 led.into_iter().for_each(|(group, tail)| self.propose(&registry, group, &tail));
@@ -79,7 +78,8 @@ impl Retention {
         for tail in tails {
             let summary = tail.summary();
             bytes += summary.bytes;
-            let of_topic = || registry.topic_by_id(tail.topic).map(TopicSettings::of);
+            let of_topic =
+                || registry.topic_by_id(tail.topic).map(|it| TopicSettings::of(&registry, it));
             let Some(settings) = by_topic.entry(tail.topic).or_insert_with(of_topic) else {
                 continue;
             };
@@ -100,27 +100,18 @@ impl Retention {
         led
     }
 
-    /// An old copy may lack a longer retention, and a removal is final.
-    async fn current_settings(&self) -> Option<Arc<Registry>> {
-        let read = timeout(REGISTRY_WAIT_MAX, self.cluster.node.read_metadata()).await;
-        read.ok().and_then(Result::ok).or_else(|| self.cluster.registry_for_full_disk())
-    }
-
-    /// A recovered registry may lack a longer retention too, until an operator repeats it. Only partitions on a full disk go on.
     fn hold_after_recovery(&mut self, led: &mut Vec<(GroupHandle, Arc<Tail>)>) {
         let waits = self.cluster.node.fitness().is_just_recovered();
         if waits && !self.is_waiting {
             tracing::info!("retention waits until ten minutes after the registry's recovery");
         }
         self.is_waiting = waits;
-        if waits {
-            led.retain(|(group, _)| self.cluster.is_on_full_disk(group));
-        }
+        led.retain(|(group, _)| !self.cluster.holds_removals(group));
     }
 
     fn propose(&mut self, registry: &Registry, group: GroupHandle, tail: &Tail) {
         let Some(topic) = registry.topic_by_id(tail.topic) else { return };
-        let mut trim = Trim::of(&TopicSettings::of(topic), self.cluster.expiry_ms());
+        let mut trim = Trim::of(&TopicSettings::of(registry, topic), self.cluster.expiry_ms());
         if tail.summary().due(&trim).is_none() {
             return;
         }

@@ -19,6 +19,7 @@ use tokio::net::TcpListener;
 use crate::cluster::{
     CLUSTER_KIND, CLUSTER_VERSION, Cluster, ClusterMachine, GROUPS_KIND, PARTITION_KIND,
 };
+use crate::cluster_defaults::{self, ClusterDefaults};
 use crate::connection::Server;
 use crate::consumers::{Coordinators, GroupsMachine};
 use crate::log::Logs;
@@ -132,15 +133,9 @@ impl Service for Internal {
     }
 
     fn topic_rule(&self) -> TopicRule {
-        |_, action| {
-            match action {
-            TopicAction::Create(_) | TopicAction::Grow => Err("a topic of this kind is internal: the server creates it, with a fixed number of partitions".into()),
-            TopicAction::Alter(config) if !config.settings.keys().eq([FIRST_SETTING]) => {
-                Err(format!("an internal topic has the setting {FIRST_SETTING} and no other; only its replicas can be altered"))
-            }
-            TopicAction::Delete => Err("this topic is internal, and has all of Kafka's users, or all committed offsets; --accept-data-loss deletes it".into()),
-            _ => Ok(()),
-        }
+        match self.kind {
+            CLUSTER_KIND => rule_of_cluster_topic,
+            _ => rule_of_internal_topic,
         }
     }
 
@@ -149,6 +144,35 @@ impl Service for Internal {
     }
 
     fn start(self: Box<Self>, _: &mut Host, _: Option<&Otlp>) {}
+}
+
+fn rule_of_internal_topic(_: &Registry, action: TopicAction<'_>) -> Result<(), String> {
+    Err(match action {
+        TopicAction::Create(_) | TopicAction::Grow => {
+            "a topic of this kind is internal: the server creates it, with a fixed number of partitions".into()
+        }
+        TopicAction::Alter(config) if !config.settings.keys().eq([FIRST_SETTING]) => format!(
+            "an internal topic has the setting {FIRST_SETTING} and no other; only its replicas can be altered"
+        ),
+        TopicAction::Delete => {
+            "this topic is internal, and has all of Kafka's users, or all committed offsets; --accept-data-loss deletes it".into()
+        }
+        _ => return Ok(()),
+    })
+}
+
+/// Its further settings are the cluster's defaults.
+fn rule_of_cluster_topic(registry: &Registry, action: TopicAction<'_>) -> Result<(), String> {
+    match action {
+        TopicAction::Alter(config) if config.settings.contains_key(FIRST_SETTING) => {
+            let mut defaults = config.settings.iter().filter(|(name, _)| *name != FIRST_SETTING);
+            defaults.try_for_each(|(name, value)| {
+                cluster_defaults::check(name, value, registry.version())
+            })
+        }
+        TopicAction::ForceDelete => ClusterDefaults::of(registry).check_none(),
+        _ => rule_of_internal_topic(registry, action),
+    }
 }
 
 pub(crate) fn partition_machine(tails: &Tails, group: &GroupSpec) -> Box<dyn StateMachine> {

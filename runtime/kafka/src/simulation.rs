@@ -9,7 +9,7 @@ use polyraft_service::listener::Connection;
 use crate::cluster::{CLUSTER_KIND, Cluster, ClusterMachine, GROUPS_KIND, PARTITION_KIND};
 use crate::connection::Server;
 use crate::consumers::GroupsMachine;
-use crate::partition::Tails;
+use crate::partition::{LongCommands, Tails};
 pub use crate::protocol::fuzzing::decode_any;
 use crate::records::{self, Rules};
 use crate::security::{Grant, Right, Scope, UserChange, UserSetup};
@@ -29,6 +29,11 @@ pub struct Broker {
 }
 
 impl Machines {
+    /// Commands of more than `bytes` go through the log in parts.
+    pub fn with_long_commands(bytes: usize) -> Self {
+        Self(Arc::new(Tails::with(LongCommands::above(bytes))))
+    }
+
     /// `None` for a group of another service.
     pub fn of(&self, group: &GroupSpec) -> Option<Box<dyn StateMachine>> {
         match group.partition()?.kind {

@@ -8,18 +8,20 @@
 
 use std::collections::BTreeMap;
 
-use polyraft::{Ack, Topic, TopicConfig};
+use polyraft::{Ack, Registry, Topic, TopicConfig};
 
+use crate::cluster_defaults::ClusterDefaults;
 use Rule::{Boolean, Fraction, Int, Long, Replicas, Text, Word, Words};
 
 /// The one setting that the runtime stores itself.
 pub const MIN_IN_SYNC: &str = "min.insync.replicas";
 /// The setting that suspends `retention.ms` until a time, in milliseconds since the Unix epoch.
 pub const RETENTION_HOLD_SETTING: &str = "polyraft.retention.hold.until.ms";
-/// The cluster version from which every node knows compaction. An earlier one would delete such topics after seven days.
+/// The cluster version from which every node knows compaction, the cluster's defaults and long commands. An earlier one would
+/// delete records after seven days despite the first two.
 pub const WITH_COMPACTION: u32 = 15;
-/// The largest record batch, whatever `max.message.bytes` says. It and its command's header must fit into one command.
-pub const MESSAGE_BYTES_MAX: usize = polyraft::limits::COMMAND_BYTES_MAX - 1024;
+/// The largest record batch, whatever `max.message.bytes` says. It must fit into one append to a state file.
+pub const MESSAGE_BYTES_MAX: usize = polyraft::limits::STATE_VALUE_BYTES_MAX;
 
 const INT_MAX: i64 = i32::MAX as i64;
 const UNLIMITED: &str = "9223372036854775807";
@@ -74,13 +76,19 @@ pub struct Compaction {
 
 impl TopicSettings {
     /// The settings of `topic`. A bad stored value counts as the default.
-    pub fn of(topic: &Topic) -> Self {
-        Self::from_stored(&topic.config().settings)
+    pub fn of(registry: &Registry, topic: &Topic) -> Self {
+        Self::above(ClusterDefaults::of(registry), &topic.config().settings)
     }
 
+    /// Without the cluster's defaults.
     pub(crate) fn from_stored(stored: &BTreeMap<String, String>) -> Self {
+        Self::above(ClusterDefaults::default(), stored)
+    }
+
+    fn above(defaults: ClusterDefaults<'_>, stored: &BTreeMap<String, String>) -> Self {
         let text = |setting: &Setting| {
-            let value = stored.get(setting.name).map(|value| value.trim());
+            let own = stored.get(setting.name).map(|value| value.trim());
+            let value = own.or_else(|| Some(defaults.for_topics(setting)?.1));
             value.filter(|value| setting.rule.allows(value)).unwrap_or(setting.default)
         };
         // A negative number means "no limit".
@@ -159,11 +167,12 @@ pub fn check_together(
 }
 
 /// One row of [`SETTINGS`].
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy)]
 pub struct Setting {
     /// Kafka's name.
     pub name: &'static str,
-    default: &'static str,
+    /// Its value unless the topic or the cluster has one.
+    pub default: &'static str,
     /// Its type and range.
     pub rule: Rule,
     /// Its effect on this server.
@@ -218,7 +227,8 @@ impl Setting {
         }
     }
 
-    fn check(&self, value: &str) -> Result<(), String> {
+    /// Fails with the rule that `value` breaks.
+    pub fn check(&self, value: &str) -> Result<(), String> {
         match self.rule.allows(value.trim()) {
             true => Ok(()),
             false => Err(self.refusal(value, &self.rule.describe())),
@@ -372,7 +382,7 @@ const MESSAGE_BYTES: Setting = row(
     "max.message.bytes",
     "1048588",
     Int(0, INT_MAX),
-    "The largest record batch, after compression. One of more than 4193280 bytes is refused whatever this says.",
+    "The largest record batch, after compression. One of more than 16777216 bytes is refused whatever this says.",
 );
 const TIMESTAMP_TYPE: Setting = row(
     "message.timestamp.type",
@@ -560,11 +570,11 @@ mod tests {
 
     #[test]
     fn sizes_beyond_the_servers_are_accepted_and_limited() {
-        let pairs = stored(&[("segment.bytes", "14"), ("max.message.bytes", "10485760")]);
+        let pairs = stored(&[("segment.bytes", "14"), ("max.message.bytes", "104857600")]);
         let it = TopicSettings::from_stored(&pairs);
         assert_eq!(
             (check(&pairs, 10), it.segment_bytes, it.max_message_bytes),
-            (Ok(()), 1 << 20, 4_193_280)
+            (Ok(()), 1 << 20, 16 << 20)
         );
     }
 

@@ -1,5 +1,6 @@
 """The checks that are written in Go, in the folder go/."""
 
+import os
 import re
 
 from checks.rig import STEP_S, Rig, attempt, run
@@ -14,10 +15,26 @@ STILL_KAFKA = {
     "log.initial.task.delay.ms": 86_400_000,
     "log.index.size.max.bytes": 65536,
 }
+# Patterns for franz-go's tests of features that are refused.
+REFUSED_TESTS = ["^TestTxn"]
 
 
 def franz_go(rig: Rig) -> str:
     return go_test(rig, "franz", "github.com/twmb/franz-go")
+
+
+def franz_go_suite(rig: Rig) -> str:
+    """The library's own tests. They skip by themselves what needs an API that is not advertised, but for transactions."""
+    module = "github.com/twmb/franz-go"
+    program = build(rig, "test", "-c", "-vet=off", f"{module}/pkg/kgo")
+    environment = {**os.environ, "KGO_SEEDS": rig.brokers().bootstrap, "KGO_LOG_LEVEL": "none"}
+    flags = ["-test.v", "-test.parallel=4", f"-test.skip={'|'.join(REFUSED_TESTS)}", f"-test.run={'|'.join(rig.only_steps)}"]
+    source = run(["go", "list", "-f", "{{.Dir}}", f"{module}/pkg/kgo"], cwd=GO).strip()
+    code, output, errors = attempt([program, *flags], seconds=STEP_S, cwd=source, env=environment)
+    quiet = [line for line in output.splitlines() if not re.match(r" *(=== |--- (PASS|SKIP))", line)]
+    require(code == 0 and not rig.node_faults(), "\n".join(["", *quiet[-200:], errors[-3000:], *rig.node_faults()]))
+    passed, skipped = (len(re.findall(f"^--- {verdict}", output, re.MULTILINE)) for verdict in ("PASS", "SKIP"))
+    return f"{run(['go', 'list', '-m', module], cwd=GO).strip()}: {passed} pass, and {skipped} skip themselves"
 
 
 def sarama(rig: Rig) -> str:

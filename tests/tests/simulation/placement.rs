@@ -348,6 +348,7 @@ fn a_node_without_a_replica_of_the_registry_saves_it_beside_a_quorum_and_at_its_
             copy.windows(name.len()).any(|it| it == name.as_bytes())
         };
         let node = cluster.node(id).started().await;
+        tokio::time::sleep(Duration::from_secs(10)).await;
         node.create_topic(spec("first-topic")).await.unwrap();
         wait_until("a copy", Duration::from_secs(1), || is_saved("first-topic")).await;
 

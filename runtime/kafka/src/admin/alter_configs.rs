@@ -1,7 +1,7 @@
-//! AlterConfigs, which replaces all settings of a topic, and IncrementalAlterConfigs, which changes some.
+//! AlterConfigs, which replaces all settings of a topic or all defaults of the cluster, and IncrementalAlterConfigs, which changes some.
 //!
 //! Promise: all changes of one topic are made, or none. Concurrent changes of different settings do not undo each other.
-//! Not here: a broker's settings, which only its file changes.
+//! Not here: a single broker's settings, which only its file changes.
 
 use std::collections::HashSet;
 
@@ -10,9 +10,11 @@ use tokio::task::coop::consume_budget;
 
 use super::describe_configs::{self, BROKER, TOPIC};
 use super::failure::{self, Failure};
-use super::names;
 use super::registry_calls::{RegistryCalls, TopicChange};
+use super::{names, replicas};
 use crate::cluster::Cluster;
+use crate::cluster_defaults;
+use crate::protocol::ErrorCode;
 use crate::protocol::alter_configs::{self as whole, AlterConfigsRequest, AlterConfigsResponse};
 use crate::protocol::incremental_alter_configs::{
     AlterConfigsResource, AlterConfigsResourceResponse, AlterableConfig,
@@ -118,6 +120,12 @@ impl Alteration<'_> {
         let name = &asked.resource_name;
         match asked.resource_type {
             TOPIC => failure::require_topic_admin(self.caller, name)?,
+            BROKER if name.is_empty() => {
+                failure::require_cluster_admin(self.caller)?;
+                return self
+                    .alter_defaults(registry.map_err(Failure::clone)?, &asked.configs)
+                    .await;
+            }
             BROKER => {
                 return failure::require_cluster_admin(self.caller)
                     .and_then(|()| check_broker(asked));
@@ -125,7 +133,9 @@ impl Alteration<'_> {
             other => return Err(describe_configs::unsupported(other)),
         }
         if name.is_empty() {
-            return Err(Failure::invalid_request("the defaults of topics cannot be changed"));
+            return Err(Failure::invalid_request(
+                "the defaults of topics are those of the brokers: use --entity-type brokers --entity-default",
+            ));
         }
         names::check(name)?;
         let topic = match names::topic(registry.map_err(Failure::clone)?, name) {
@@ -138,6 +148,25 @@ impl Alteration<'_> {
             Ok(if self.validate_only { TopicChange::Nothing } else { TopicChange::Alter(config) })
         };
         self.calls.change_topic(topic, decide).await.map(drop)
+    }
+
+    async fn alter_defaults(
+        &self,
+        registry: &Registry,
+        changes: &[AlterableConfig],
+    ) -> Result<(), Failure> {
+        let lost =
+            || Failure::new(ErrorCode::REQUEST_TIMED_OUT, "the internal topic is not there yet");
+        let holder = cluster_defaults::holder(registry).ok_or_else(lost)?;
+        let decide = |holder: &Topic| {
+            let mut config = holder.config().clone();
+            if self.resets_others {
+                config.settings.retain(|name, _| cluster_defaults::named(name).is_none());
+            }
+            changes.iter().try_for_each(|change| apply_default(registry, &mut config, change))?;
+            Ok(if self.validate_only { TopicChange::Nothing } else { TopicChange::Alter(config) })
+        };
+        self.calls.change_topic(holder, decide).await.map(drop)
     }
 
     fn altered(
@@ -199,21 +228,54 @@ fn apply(config: &mut TopicConfig, change: &AlterableConfig) -> Result<(), Strin
     Ok(())
 }
 
+fn apply_default(
+    registry: &Registry,
+    config: &mut TopicConfig,
+    change: &AlterableConfig,
+) -> Result<(), Failure> {
+    let (name, value) = (&change.name, change.value.as_deref().unwrap_or_default().trim());
+    match change.config_operation {
+        DELETE if cluster_defaults::named(name).is_some() => drop(config.settings.remove(name)),
+        DELETE => {}
+        _ if THROTTLES.contains(&name.as_str()) => check_of_broker(change)?,
+        SET => {
+            cluster_defaults::check(name, value, registry.version())
+                .map_err(Failure::invalid_request)?;
+            if name == cluster_defaults::REPLICAS.name {
+                replicas::check_factor(registry, value.parse().unwrap_or_default())?;
+            }
+            config.settings.insert(name.clone(), value.to_owned());
+        }
+        _ => {
+            let why = format!("{} is no list, so it can only be set or deleted", quoted(name));
+            return Err(Failure::invalid_config(why));
+        }
+    }
+    Ok(())
+}
+
 /// A broker stores no settings, so each deletion succeeds.
 fn check_broker(asked: &AlterConfigsResource) -> Result<(), Failure> {
     let id = &asked.resource_name;
-    if !id.is_empty() && id.parse::<i32>().is_err() {
+    if id.parse::<i32>().is_err() {
         return Err(Failure::invalid_request(format!("broker {}: its id is a number", quoted(id))));
     }
-    for change in asked.configs.iter().filter(|change| change.config_operation != DELETE) {
-        let value = change.value.as_deref().unwrap_or_default();
-        let rule = match THROTTLES.contains(&change.name.as_str()) {
-            true if value.trim().parse::<u64>().is_ok() => continue,
-            true => "it must be a number of bytes",
-            false => "a broker's settings are changed only in its configuration file",
-        };
-        let why = format!("cannot set {} to {}: {rule}", quoted(&change.name), quoted(value));
-        return Err(Failure::invalid_request(why));
-    }
-    Ok(())
+    asked.configs.iter().filter(|it| it.config_operation != DELETE).try_for_each(check_of_broker)
+}
+
+fn check_of_broker(change: &AlterableConfig) -> Result<(), Failure> {
+    let (name, value) = (change.name.as_str(), change.value.as_deref().unwrap_or_default());
+    let rule = match THROTTLES.contains(&name) {
+        true if value.trim().parse::<u64>().is_ok() => return Ok(()),
+        true => "it must be a number of bytes",
+        false if cluster_defaults::named(name).is_some() => {
+            "it can be set only for all brokers, with --entity-default"
+        }
+        false => "a single broker has no settings that clients can change",
+    };
+    Err(Failure::invalid_request(format!(
+        "cannot set {} to {}: {rule}",
+        quoted(name),
+        quoted(value)
+    )))
 }

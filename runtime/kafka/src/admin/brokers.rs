@@ -62,12 +62,26 @@ pub async fn describe_cluster(
         };
     }
     let brokers = cluster.brokers();
-    let describe =
-        |Broker { id, host, port, rack }| DescribeClusterBroker { broker_id: id, host, port, rack };
+    let describe = |is_fenced| {
+        move |Broker { id, host, port, rack }| DescribeClusterBroker {
+            broker_id: id,
+            host,
+            port,
+            rack,
+            is_fenced,
+        }
+    };
+    let members = cluster.members().into_iter().filter(|_| request.include_fenced_brokers);
+    let down = members.filter_map(|node| cluster.broker(node)).filter(|it| !brokers.contains(it));
     DescribeClusterResponse {
         cluster_id: cluster.id(),
         controller_id: controller(cluster, &brokers),
-        brokers: brokers.into_iter().map(describe).collect(),
+        brokers: brokers
+            .iter()
+            .cloned()
+            .map(describe(false))
+            .chain(down.map(describe(true)))
+            .collect(),
         cluster_authorized_operations: match request.include_cluster_authorized_operations {
             true => cluster_operations(caller),
             false => OPERATIONS_OMITTED,

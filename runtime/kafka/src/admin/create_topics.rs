@@ -3,7 +3,7 @@
 //! Promise: each topic succeeds or fails by itself, yet those of one request share one entry of the registry if none fails there.
 //! Not here: the checks of one topic (`topic_draft`).
 
-use polyraft::{Topic, TopicConfig, TopicSpec};
+use polyraft::{Registry, Topic, TopicConfig, TopicSpec};
 use tokio::task::coop::consume_budget;
 
 use super::describe_configs::topic_entries;
@@ -46,11 +46,13 @@ pub async fn create_topics(
         let created = |it: Topic| (it.id().get(), it.partitions(), it.config().clone());
         create(calls, &allowed).await.into_iter().map(|topic| topic.map(created)).collect()
     };
-    let mut topics = Vec::new();
+    let (registry, mut topics) = (cluster.node.metadata(), Vec::new());
     for (asked, outcome) in allowed.into_iter().zip(outcomes) {
         consume_budget().await;
         topics.push(match outcome {
-            Ok((id, partitions, config)) => succeeded(asked.name, id, partitions, &config),
+            Ok((id, partitions, config)) => {
+                succeeded(asked.name, id, partitions, (&registry, &config))
+            }
             Err(failure) => failed(asked.name, failure),
         });
     }
@@ -86,9 +88,11 @@ async fn drafts(
         return Vec::new();
     }
     let registry = async {
-        check_total(asked.iter().map(|it| topic_draft::partitions(calls.cluster, it)).sum())?;
         calls.within(calls.cluster.ready()).await??;
-        calls.read().await
+        let registry = calls.read().await?;
+        let partitions =
+            asked.iter().map(|it| topic_draft::partitions(calls.cluster, &registry, it));
+        check_total(partitions.sum()).map(|()| registry)
     };
     let registry = match registry.await {
         Ok(registry) => registry,
@@ -139,9 +143,9 @@ fn succeeded(
     name: String,
     topic_id: u128,
     partitions: u32,
-    config: &TopicConfig,
+    (registry, config): (&Registry, &TopicConfig),
 ) -> CreatableTopicResult {
-    let configs = topic_entries(config).map(|entry| CreatableTopicConfigs {
+    let configs = topic_entries(registry, config).map(|entry| CreatableTopicConfigs {
         name: entry.name.to_owned(),
         config_source: entry.source,
         value: Some(entry.value),

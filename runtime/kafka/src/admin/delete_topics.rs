@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use futures_util::{StreamExt, stream};
 use polyraft::{Registry, Topic};
 use tokio::task::coop::consume_budget;
 
@@ -17,7 +18,10 @@ use crate::protocol::delete_topics::{
 };
 use crate::security::{Caller, Resource};
 
-/// Deletes topics, one after the other.
+/// Their deletions share entries of the registry.
+const DELETED_AT_ONCE: usize = 64;
+
+/// Deletes topics. Each succeeds or fails by itself.
 pub async fn delete_topics(
     cluster: &Cluster,
     caller: &Caller,
@@ -29,19 +33,22 @@ pub async fn delete_topics(
     let asked = request.topic_names.into_iter().map(by_name).chain(request.topics).collect();
     let asked = names::distinct(asked, |it| (it.name.clone(), it.topic_id)).await;
     let ids = asked.iter().filter(|(it, _)| it.name.is_none()).map(|(it, _)| it.topic_id).collect();
-    let (registry, mut responses) = (calls.read().await, Vec::new());
-    for (DeleteTopicState { name, topic_id }, is_repeated) in asked {
-        consume_budget().await;
+    let registry = calls.read().await;
+    let delete = |(DeleteTopicState { name, topic_id }, is_repeated)| {
         let mut result = DeletableTopicResult { name, topic_id, ..Default::default() };
         let found = match &registry {
             _ if is_repeated => Err(Failure::duplicate("topic")),
-            Ok(registry) => find(registry, caller, &ids, &mut result),
+            Ok(registry) => find(registry, caller, &ids, &mut result).cloned(),
             Err(failure) => Err(failure.clone()),
         };
-        let outcome = async { calls.change_topic(found?, |_| Ok(TopicChange::Delete)).await };
-        (result.error_code, result.error_message) = failure::fields(outcome.await);
-        responses.push(result);
-    }
+        async move {
+            consume_budget().await;
+            let outcome = async { calls.change_topic(&found?, |_| Ok(TopicChange::Delete)).await };
+            (result.error_code, result.error_message) = failure::fields(outcome.await);
+            result
+        }
+    };
+    let responses = stream::iter(asked).map(delete).buffered(DELETED_AT_ONCE).collect().await;
     DeleteTopicsResponse { responses, ..Default::default() }
 }
 

@@ -1,4 +1,4 @@
-//! DescribeConfigs: the settings of topics, and the facts about a broker that tools ask for.
+//! DescribeConfigs: the settings of topics, the cluster's defaults, and the facts about a broker that tools ask for.
 //!
 //! Promise: the answer shows every change that was acknowledged before, if the registry has a quorum. Otherwise a topic's
 //! settings are [recent](Cluster::has_recent_registry).
@@ -10,6 +10,7 @@ use tokio::task::coop::consume_budget;
 use super::failure::{self, Failure};
 use super::names;
 use crate::cluster::{Broker, Cluster};
+use crate::cluster_defaults::{self, ClusterDefaults, PARTITIONS, REPLICAS};
 use crate::protocol::ErrorCode;
 use crate::protocol::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
@@ -26,6 +27,7 @@ pub const BROKER: i8 = 4;
 
 // Where a value comes from.
 const FROM_TOPIC: i8 = 1;
+const FROM_CLUSTER: i8 = 3;
 const FROM_FILE: i8 = 4;
 const FROM_DEFAULT: i8 = 5;
 
@@ -37,27 +39,20 @@ const LONG: i8 = 5;
 const DOUBLE: i8 = 6;
 const LIST: i8 = 7;
 
-/// The names that the defaults of topics have on a broker.
-const BROKER_DEFAULTS: [(&str, &str); 10] = [
-    ("compression.type", "compression.type"),
-    ("log.cleanup.policy", "cleanup.policy"),
-    ("log.message.timestamp.type", "message.timestamp.type"),
-    ("log.retention.bytes", "retention.bytes"),
-    ("log.retention.ms", "retention.ms"),
-    ("log.roll.ms", "segment.ms"),
-    ("log.segment.bytes", "segment.bytes"),
-    ("message.max.bytes", "max.message.bytes"),
-    ("min.insync.replicas", "min.insync.replicas"),
-    ("unclean.leader.election.enable", "unclean.leader.election.enable"),
-];
+/// Defaults that only a topic can override: a broker's name, and the topic's.
+const FIXED_DEFAULTS: [(&str, &str); 2] =
+    [("log.cleanup.policy", "cleanup.policy"), ("min.insync.replicas", "min.insync.replicas")];
+
+/// A name, a value and its source.
+type Value = (&'static str, String, i8);
 
 /// One setting with its value.
 pub struct Entry {
     pub name: &'static str,
     pub value: String,
     pub source: i8,
-    /// The default, if the value overrides one.
-    overridden: Option<&'static str>,
+    /// The value and those that it overrides, each with its name and its source.
+    synonyms: Vec<DescribeConfigsSynonym>,
     config_type: i8,
     documentation: &'static str,
 }
@@ -79,7 +74,7 @@ pub async fn describe_configs(
         consume_budget().await;
         let outcome = entries(cluster, caller, &registry, &asked);
         let is_doubtful = match &outcome {
-            Ok(_) => asked.resource_type == TOPIC && !is_recent,
+            Ok(_) => (asked.resource_type == TOPIC || asked.resource_name.is_empty()) && !is_recent,
             Err(failure) => failure.code == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
         };
         let outcome = match is_doubtful && !is_confirmed {
@@ -89,7 +84,7 @@ pub async fn describe_configs(
         let keys = asked.configuration_keys.unwrap_or_default();
         let configs = (outcome.iter().flatten())
             .filter(|entry| keys.is_empty() || keys.iter().any(|key| key == entry.name))
-            .map(|entry| entry.describe(&request, asked.resource_type != TOPIC))
+            .map(|entry| entry.describe(&request, asked.resource_type))
             .collect();
         let (error_code, error_message) = failure::fields(outcome);
         let (resource_type, resource_name) = (asked.resource_type, asked.resource_name);
@@ -105,8 +100,15 @@ pub async fn describe_configs(
 }
 
 /// Every setting of a topic.
-pub fn topic_entries(config: &TopicConfig) -> impl Iterator<Item = Entry> {
-    SETTINGS.iter().map(|setting| Entry::of(setting, config))
+pub fn topic_entries(registry: &Registry, config: &TopicConfig) -> impl Iterator<Item = Entry> {
+    let defaults = ClusterDefaults::of(registry);
+    SETTINGS.iter().map(move |setting| {
+        let own = setting.stored(config).map(|value| (setting.name, value, FROM_TOPIC));
+        let shared =
+            defaults.for_topics(setting).map(|(name, value)| (name, value.into(), FROM_CLUSTER));
+        let default = (setting.name, setting.default_in(config).into(), FROM_DEFAULT);
+        Entry::of(setting, own.into_iter().chain(shared).chain([default]))
+    })
 }
 
 /// The failure for a resource that is neither a topic nor a broker.
@@ -129,14 +131,17 @@ fn entries(
         )),
         TOPIC => {
             names::check(name)?;
-            Ok(topic_entries(names::topic(registry, name)?.config()).collect())
+            Ok(topic_entries(registry, names::topic(registry, name)?.config()).collect())
         }
         BROKER => {
             failure::require_cluster_admin(caller)?;
             let own = cluster.own_id().to_string();
             match name.as_str() {
-                "" => Ok(Vec::new()),
-                id if id == own => Ok(broker_entries(cluster)),
+                "" => {
+                    let all = default_entries(cluster, registry);
+                    Ok(all.filter(|entry| entry.source == FROM_CLUSTER).collect())
+                }
+                id if id == own => Ok(broker_entries(cluster, registry)),
                 id => Err(Failure::invalid_request(format!(
                     "broker {}: this is broker {own}",
                     quoted(id)
@@ -147,12 +152,28 @@ fn entries(
     }
 }
 
-fn broker_entries(cluster: &Cluster) -> Vec<Entry> {
+/// The defaults that can be set for the cluster.
+fn default_entries(cluster: &Cluster, registry: &Registry) -> impl Iterator<Item = Entry> {
+    let defaults = ClusterDefaults::of(registry);
+    cluster_defaults::names().filter_map(cluster_defaults::named).map(move |setting| {
+        let name = setting.name;
+        let default = match name {
+            _ if name == PARTITIONS.name => {
+                (name, cluster.settings.default_partitions.to_string(), FROM_FILE)
+            }
+            _ if name == REPLICAS.name => (name, cluster.default_voters().to_string(), FROM_FILE),
+            _ => (name, setting.default.into(), FROM_DEFAULT),
+        };
+        let shared = defaults.get(name).map(|value| (name, value.into(), FROM_CLUSTER));
+        Entry::of(&setting, shared.into_iter().chain([default]))
+    })
+}
+
+fn broker_entries(cluster: &Cluster, registry: &Registry) -> Vec<Entry> {
     let fact = |name, value: &dyn ToString, config_type, documentation| {
-        let value = value.to_string();
-        Entry { name, value, source: FROM_FILE, overridden: None, config_type, documentation }
+        Entry::new(name, [(name, value.to_string(), FROM_FILE)], config_type, documentation)
     };
-    let (id, settings, voters) = (cluster.own_id(), &cluster.settings, cluster.default_voters());
+    let (id, settings) = (cluster.own_id(), &cluster.settings);
     let mut entries = vec![
         fact(
             "auto.create.topics.enable",
@@ -161,10 +182,8 @@ fn broker_entries(cluster: &Cluster) -> Vec<Entry> {
             "Whether Metadata creates topics.",
         ),
         fact("broker.id", &id, INT, "The node's id."),
-        fact("default.replication.factor", &voters, INT, "Three, unless there are fewer nodes."),
         fact("delete.topic.enable", &true, BOOLEAN, "Topics can always be deleted."),
         fact("node.id", &id, INT, "The node's id."),
-        fact("num.partitions", &settings.default_partitions, INT, "The default for a new topic."),
     ];
     if let Some(own) = cluster.broker(cluster.node.id()) {
         let address = listener(settings, &own);
@@ -172,10 +191,13 @@ fn broker_entries(cluster: &Cluster) -> Vec<Entry> {
         entries.extend(own.rack.map(|it| fact("broker.rack", &it, STRING, "Its rack or zone.")));
     }
     let mut config = TopicConfig::default();
-    config.spread = Spread::voters(voters);
-    entries.extend(BROKER_DEFAULTS.iter().filter_map(|(name, of_topic)| {
-        Some(Entry { name, ..Entry::of(Setting::named(of_topic).ok()?, &config) })
+    config.spread = Spread::voters(cluster.default_voters());
+    entries.extend(FIXED_DEFAULTS.iter().filter_map(|&(name, of_topic)| {
+        let setting = Setting::named(of_topic).ok()?;
+        let default = (name, setting.default_in(&config).into(), FROM_DEFAULT);
+        Some(Entry::of(&Setting { name, ..*setting }, [default]))
     }));
+    entries.extend(default_entries(cluster, registry));
     entries
 }
 
@@ -187,12 +209,24 @@ fn listener(settings: &KafkaSettings, Broker { host, port, .. }: &Broker) -> Str
 }
 
 impl Entry {
-    fn of(setting: &'static Setting, config: &TopicConfig) -> Self {
-        let default = setting.default_in(config);
-        let (value, source, overridden) = match setting.stored(config) {
-            Some(value) => (value, FROM_TOPIC, Some(default)),
-            None => (default.to_owned(), FROM_DEFAULT, None),
+    /// The first of `values` counts.
+    fn new(
+        name: &'static str,
+        values: impl IntoIterator<Item = Value>,
+        config_type: i8,
+        documentation: &'static str,
+    ) -> Self {
+        let synonym = |(name, value, source): Value| DescribeConfigsSynonym {
+            name: name.to_owned(),
+            value: Some(value),
+            source,
         };
+        let synonyms: Vec<_> = values.into_iter().map(synonym).collect();
+        let (value, source) = (synonyms[0].value.clone().unwrap_or_default(), synonyms[0].source);
+        Self { name, value, source, synonyms, config_type, documentation }
+    }
+
+    fn of(setting: &Setting, values: impl IntoIterator<Item = Value>) -> Self {
         let config_type = match setting.rule {
             Rule::Int(..) => INT,
             Rule::Long(_) => LONG,
@@ -201,29 +235,22 @@ impl Entry {
             Rule::Word(_) | Rule::Text | Rule::Ack => STRING,
             Rule::Words(_) | Rule::Replicas => LIST,
         };
-        let (name, documentation) = (setting.name, setting.documentation);
-        Self { name, value, source, overridden, config_type, documentation }
+        Self::new(setting.name, values, config_type, setting.documentation)
     }
 
     fn describe(
         &self,
         request: &DescribeConfigsRequest,
-        read_only: bool,
+        resource_type: i8,
     ) -> DescribeConfigsResourceResult {
-        let synonym = |(value, source): (&str, i8)| DescribeConfigsSynonym {
-            name: self.name.to_owned(),
-            value: Some(value.to_owned()),
-            source,
-        };
-        let default = self.overridden.map(|value| (value, FROM_DEFAULT));
-        let synonyms = [(self.value.as_str(), self.source)].into_iter().chain(default);
+        let read_only = resource_type != TOPIC && cluster_defaults::named(self.name).is_none();
         DescribeConfigsResourceResult {
             name: self.name.to_owned(),
             value: Some(self.value.clone()),
             read_only,
             config_source: self.source,
             is_sensitive: false,
-            synonyms: synonyms.filter(|_| request.include_synonyms).map(synonym).collect(),
+            synonyms: if request.include_synonyms { self.synonyms.clone() } else { Vec::new() },
             config_type: self.config_type,
             documentation: request.include_documentation.then(|| self.documentation.to_owned()),
         }

@@ -134,7 +134,7 @@ async fn create_missing(
         consume_budget().await;
         if !caller.may(Right::Write, Resource::Topic(name)) {
             codes.insert(name.clone(), ErrorCode::TOPIC_AUTHORIZATION_FAILED);
-        } else if missing.len() < created_max(cluster.settings.default_partitions) {
+        } else if missing.len() < created_max(cluster.default_partitions(registry)) {
             let (name, num_partitions, replication_factor) = (name.clone(), -1, -1);
             missing.push(CreatableTopic {
                 name,

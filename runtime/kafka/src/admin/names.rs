@@ -6,11 +6,11 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::hash::Hash;
 
-use polyraft::{GroupId, Registry, Topic, TopicId};
+use polyraft::{GroupId, Registry, Topic};
 use tokio::task::coop::consume_budget;
 
 use super::failure::Failure;
-use crate::cluster::PARTITION_KIND;
+use crate::cluster::{PARTITION_KIND, TopicKey};
 use crate::protocol::ErrorCode;
 use crate::topic_settings::quoted;
 
@@ -37,17 +37,17 @@ pub fn is_reserved(name: &str) -> bool {
 
 /// The topics that clients know, ascending by name.
 pub fn topics(registry: &Registry) -> impl Iterator<Item = &Topic> {
-    registry.topics().filter(is_served)
+    registry.topics().filter(|topic| topic.kind() == PARTITION_KIND)
 }
 
 /// The topic with this name.
 pub fn topic<'a>(registry: &'a Registry, name: &str) -> Result<&'a Topic, Failure> {
-    registry.topic(name).filter(is_served).ok_or_else(|| Failure::unknown_topic(name))
+    TopicKey::Name(name).find(registry).ok_or_else(|| Failure::unknown_topic(name))
 }
 
 /// The topic with this id.
 pub fn topic_by_id(registry: &Registry, id: u128) -> Option<&Topic> {
-    registry.topic_by_id(TopicId::new(id)).filter(is_served)
+    TopicKey::Id(id).find(registry)
 }
 
 /// A partition of a topic.
@@ -62,7 +62,7 @@ impl<'a> Partition<'a> {
     /// The partition that a client names. A failure omits the topic's name, which a response would repeat for each index.
     pub fn named(registry: &'a Registry, name: &str, index: i32) -> Result<Self, Failure> {
         let unknown = |why: &str| Failure::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, why);
-        let topic = registry.topic(name).filter(is_served);
+        let topic = TopicKey::Name(name).find(registry);
         let topic = topic.ok_or_else(|| unknown("the topic does not exist"))?;
         let found = u32::try_from(index).ok().and_then(|index| Self::of(registry, topic, index));
         found.ok_or_else(|| unknown(&format!("the topic has no partition {index}")))
@@ -93,8 +93,4 @@ pub async fn distinct<T, K: Eq + Hash>(items: Vec<T>, key: impl Fn(&T) -> K) -> 
         }
     }
     firsts
-}
-
-fn is_served(topic: &&Topic) -> bool {
-    topic.kind() == PARTITION_KIND
 }

@@ -18,6 +18,7 @@ use super::registry_calls::{RegistryCalls, TopicChange};
 use super::replica_order;
 use super::replicas::{self, Replicas, broker_id};
 use crate::cluster::Cluster;
+use crate::protocol::ErrorCode;
 use crate::protocol::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, ReassignablePartition,
     ReassignablePartitionResponse, ReassignableTopic, ReassignableTopicResponse,
@@ -37,18 +38,21 @@ pub async fn alter_partition_reassignments(
     request: AlterPartitionReassignmentsRequest,
 ) -> AlterPartitionReassignmentsResponse {
     let (calls, mut responses) = (RegistryCalls::new(cluster, request.timeout_ms), Vec::new());
+    let may_resize = request.allow_replication_factor_change;
     let outcome = async {
         failure::require_cluster_admin(caller)?;
         let (registry, mut seen) = (calls.read().await?, HashSet::new());
         for topic in request.topics {
             consume_budget().await;
-            let partitions = reassign_topic(calls, &registry, &topic, &mut seen).await;
+            let partitions =
+                reassign_topic(calls, &registry, (&topic, may_resize), &mut seen).await;
             responses.push(ReassignableTopicResponse { name: topic.name, partitions });
         }
         Ok(())
     };
     let (error_code, error_message) = failure::fields(outcome.await);
     AlterPartitionReassignmentsResponse {
+        allow_replication_factor_change: may_resize,
         error_code,
         error_message,
         responses,
@@ -62,13 +66,13 @@ type Move<'a> = (Partition<'a>, Option<Vec<NodeId>>);
 async fn reassign_topic(
     calls: RegistryCalls<'_>,
     registry: &Registry,
-    asked: &ReassignableTopic,
+    (asked, may_resize): (&ReassignableTopic, bool),
     seen: &mut HashSet<GroupId>,
 ) -> Vec<ReassignablePartitionResponse> {
     let mut moves = Vec::new();
     for partition in &asked.partitions {
         consume_budget().await;
-        moves.push(match check(registry, &asked.name, partition) {
+        moves.push(match check(registry, &asked.name, partition, may_resize) {
             Ok((it, _)) if !seen.insert(it.group) => Err(Failure::duplicate("partition")),
             outcome => outcome,
         });
@@ -95,6 +99,7 @@ fn check<'a>(
     registry: &'a Registry,
     name: &str,
     asked: &ReassignablePartition,
+    may_resize: bool,
 ) -> Result<Move<'a>, Failure> {
     let partition = Partition::named(registry, name, asked.partition_index)?;
     let Some(ids) = &asked.replicas else { return Ok((partition, None)) };
@@ -103,6 +108,13 @@ fn check<'a>(
     if nodes.len() < minimum.into() {
         let why = format!("replicas {ids:?}: {MIN_IN_SYNC} is {minimum}; lower that first");
         return Err(Failure::invalid_assignment(why));
+    }
+    let factor = Replicas::of(registry, partition, None).desired.len();
+    if !may_resize && nodes.len() != factor {
+        let why = format!(
+            "replicas {ids:?}: the partition has {factor}, and the request allows no other number"
+        );
+        return Err(Failure::new(ErrorCode::INVALID_REPLICATION_FACTOR, why));
     }
     Ok((partition, Some(nodes)))
 }

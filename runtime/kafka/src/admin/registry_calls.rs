@@ -11,7 +11,6 @@ use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::failure::Failure;
-use super::names;
 use crate::cluster::Cluster;
 use crate::protocol::ErrorCode;
 
@@ -97,7 +96,7 @@ impl<'a> RegistryCalls<'a> {
                 outcome => return Ok(outcome?),
             }
             let registry = self.read().await?;
-            let current = names::topic_by_id(&registry, topic.id().get());
+            let current = registry.topic_by_id(topic.id());
             topic = current.ok_or_else(|| Failure::unknown_topic(topic.name()))?.clone();
         }
     }

@@ -10,6 +10,7 @@ use tokio::task::coop::consume_budget;
 use super::failure::Failure;
 use super::{names, replica_order, replicas};
 use crate::cluster::{Cluster, PARTITION_KIND};
+use crate::cluster_defaults::ClusterDefaults;
 use crate::protocol::ErrorCode;
 use crate::protocol::create_topics::CreatableTopic;
 use crate::topic_settings::{Setting, check_together};
@@ -37,10 +38,10 @@ impl TopicDraft {
 }
 
 /// How many partitions a client asks for; 0 if its number is invalid.
-pub fn partitions(cluster: &Cluster, asked: &CreatableTopic) -> usize {
+pub fn partitions(cluster: &Cluster, registry: &Registry, asked: &CreatableTopic) -> usize {
     match asked.num_partitions {
         _ if !asked.assignments.is_empty() => asked.assignments.len(),
-        count if count == i32::from(DEFAULT) => cluster.settings.default_partitions as usize,
+        count if count == i32::from(DEFAULT) => cluster.default_partitions(registry) as usize,
         count => count.try_into().unwrap_or(0),
     }
 }
@@ -70,19 +71,23 @@ impl<'a> Drafter<'a> {
         let settings = config_of(asked, u8::MAX)?.settings;
         check_together(&settings, self.registry.version()).map_err(Failure::invalid_config)?;
         let pins = self.pins(asked)?;
-        let voters = match (pins.get(&0), asked.replication_factor) {
+        let factor = match asked.replication_factor {
+            DEFAULT => ClusterDefaults::of(self.registry).replicas().unwrap_or(DEFAULT),
+            factor => factor,
+        };
+        let voters = match (pins.get(&0), factor) {
             (Some(nodes), _) => nodes.len() as u8,
             (None, DEFAULT) => self.cluster.default_voters(),
             (None, factor) => replicas::check_factor(self.registry, factor)?,
         };
-        let partitions = partitions(self.cluster, asked) as u32;
+        let partitions = partitions(self.cluster, self.registry, asked) as u32;
         if partitions == 0 {
             let rule = "a topic has at least 1; -1 selects the default";
             let why = format!("{} partitions: {rule}", asked.num_partitions);
             return Err(Failure::new(ErrorCode::INVALID_PARTITIONS, why));
         }
         let mut config = config_of(asked, voters)?;
-        let is_default = pins.is_empty() && asked.replication_factor == DEFAULT;
+        let is_default = pins.is_empty() && factor == DEFAULT;
         config.voters_max = is_default.then_some(crate::cluster::DEFAULT_VOTERS);
         config.repairs_pinned = !pins.is_empty();
         replica_order::store(&mut config, pins.iter().map(|(index, nodes)| (*index, &nodes[..])));

@@ -5,7 +5,9 @@ use std::time::Duration;
 use polyraft::{GroupHandle, MetadataError, Topic, TopicSpec};
 use tokio::time::{sleep, timeout};
 
-use super::{CLUSTER_KIND, CLUSTER_VERSION, Cluster, GROUPS_KIND, Shared, Unavailable};
+use super::{
+    CLUSTER_KIND, CLUSTER_TOPIC, CLUSTER_VERSION, Cluster, GROUPS_KIND, Shared, Unavailable,
+};
 
 /// Longest that a caller waits for an internal topic.
 pub(super) const READY_MAX: Duration = Duration::from_secs(10);
@@ -27,7 +29,7 @@ struct Internal {
     partitions: u32,
 }
 
-const SHARED: Internal = Internal { name: "__kafka_cluster", kind: CLUSTER_KIND, partitions: 1 };
+const SHARED: Internal = Internal { name: CLUSTER_TOPIC, kind: CLUSTER_KIND, partitions: 1 };
 const GROUPS: Internal = Internal { name: "__consumer_offsets", kind: GROUPS_KIND, partitions: 16 };
 
 impl Unavailable {

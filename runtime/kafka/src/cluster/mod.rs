@@ -15,6 +15,7 @@ mod mismatches;
 mod obstacles;
 #[cfg(test)]
 pub mod testing;
+mod topic_key;
 mod users;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,8 +31,10 @@ use tokio::sync::{Mutex, watch};
 
 pub use self::machine::ClusterMachine;
 use self::machine::{BrokerRow, Command, PRODUCER_IDS, SwapUser};
+pub use self::topic_key::TopicKey;
 use self::users::ConfirmedUsers;
 pub use self::users::Users;
+use crate::cluster_defaults::ClusterDefaults;
 use crate::settings::KafkaSettings;
 
 /// The kind of users' topics. Topics of other kinds are invisible to Kafka's clients.
@@ -40,6 +43,8 @@ pub const PARTITION_KIND: &str = "kafka";
 pub const GROUPS_KIND: &str = "kafka-groups";
 /// The kind of the internal topic with brokers, users and producer ids.
 pub const CLUSTER_KIND: &str = "kafka-cluster";
+/// Its name.
+pub const CLUSTER_TOPIC: &str = "__kafka_cluster";
 /// The cluster version from which every node has this service.
 pub const CLUSTER_VERSION: u32 = 10;
 /// Of a topic that is created without a number, once the cluster has as many nodes.
@@ -47,6 +52,8 @@ pub const DEFAULT_VOTERS: u8 = 3;
 
 /// How long a request waits for a quorum before it uses this node's copy of the registry.
 const CONFIRM_MAX: Duration = Duration::from_millis(500);
+/// The same for a removal of records.
+const REMOVAL_CONFIRM_MAX: Duration = Duration::from_secs(2);
 /// Between two checks of this node's address.
 const ADDRESS_POLL: Duration = Duration::from_secs(1);
 /// For how long settings and members are described from that copy.
@@ -181,7 +188,8 @@ impl Cluster {
         self.node.fitness().expiry_time_ms().unwrap_or(0)
     }
 
-    fn members(&self) -> BTreeSet<NodeId> {
+    /// The nodes of the cluster, live or not.
+    pub fn members(&self) -> BTreeSet<NodeId> {
         let metadata = self.node.metadata();
         metadata.nodes().iter().filter(|(_, it)| it.is_member()).map(|(node, _)| *node).collect()
     }
@@ -222,7 +230,12 @@ impl Cluster {
         Some((leader, leader_epoch(term)))
     }
 
-    /// Voters of a topic that is created without a number: three, or all nodes.
+    /// Partitions of a topic that is created without a number.
+    pub fn default_partitions(&self, registry: &Registry) -> u32 {
+        ClusterDefaults::of(registry).partitions().unwrap_or(self.settings.default_partitions)
+    }
+
+    /// Its voters, unless the cluster has a default: three, or all nodes.
     pub fn default_voters(&self) -> u8 {
         self.members().len().clamp(1, DEFAULT_VOTERS.into()) as u8
     }
@@ -256,15 +269,21 @@ impl Cluster {
         full
     }
 
-    /// Whether a member of the group is on such a node.
-    pub fn is_on_full_disk(&self, group: &GroupHandle) -> bool {
-        let full = self.full_nodes();
-        group.status().configuration.members.iter().any(|it| full.contains(&it.node))
+    /// The settings by which records may be removed. An old copy may lack a longer retention, and a removal is final: so they are
+    /// those of a quorum, unless a disk is full, which is worse.
+    pub async fn registry_for_removals(&self) -> Option<Arc<Registry>> {
+        let read = tokio::time::timeout(REMOVAL_CONFIRM_MAX, self.node.read_metadata()).await;
+        let own = || (!self.full_nodes().is_empty()).then(|| self.node.metadata());
+        read.ok().and_then(Result::ok).or_else(own)
     }
 
-    /// This node's copy of the registry, however old, if a disk is full. Only that is worse than a removal by outdated settings.
-    pub fn registry_for_full_disk(&self) -> Option<Arc<Registry>> {
-        (!self.full_nodes().is_empty()).then(|| self.node.metadata())
+    /// Whether a partition keeps its records for now: a recovered registry may lack a longer retention too, until an operator
+    /// repeats it. One with a replica on a full disk does not wait.
+    pub fn holds_removals(&self, group: &GroupHandle) -> bool {
+        self.node.fitness().is_just_recovered() && {
+            let full = self.full_nodes();
+            !group.status().configuration.members.iter().any(|it| full.contains(&it.node))
+        }
     }
 
     /// Replaces, adds or removes a user. False if it is no longer `old`.

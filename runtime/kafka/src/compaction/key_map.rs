@@ -1,6 +1,6 @@
 //! The last offset of each key, in a fixed amount of memory.
 //!
-//! Keys are told apart by 128 bits of their SHA-256, so no producer can make one key replace another.
+//! A key is stored as 128 bits of its SHA-256. With a weaker hash, a producer could choose a key that removes the records of another.
 
 use ring::digest::{SHA256, digest};
 

@@ -9,6 +9,7 @@
 
 mod filter;
 mod key_map;
+mod pace;
 mod pass;
 mod plan;
 
@@ -47,6 +48,10 @@ struct Due {
     /// When its turn comes. The earliest is first.
     turn: Instant,
     retry_pause: Duration,
+    /// The log's start, and the limit of a pass.
+    records: (i64, i64),
+    /// The same when a pass has failed for good. No other begins until they differ.
+    failed_on: Option<(i64, i64)>,
 }
 
 impl Cleaner {
@@ -64,10 +69,13 @@ impl Cleaner {
                 backlog += plan.dirty_bytes;
                 let progress = (closed.cleaned.until, closed.cleaned.marks.len());
                 let known = earlier.remove(&tail.group).filter(|it| it.progress == progress);
-                let fresh = (now, now, RETRY_PAUSE_MIN);
-                let (since, turn, retry_pause) =
-                    known.map_or(fresh, |it| (it.since, it.turn, it.retry_pause));
-                self.due.insert(tail.group, Due { tail, progress, since, turn, retry_pause });
+                let (group, records) = (tail.group, (summary.start, plan.limit));
+                let (since, turn, retry_pause, failed_on) = (now, now, RETRY_PAUSE_MIN, None);
+                let due = match known {
+                    Some(known) => Due { tail, records, ..known },
+                    None => Due { tail, progress, since, turn, retry_pause, records, failed_on },
+                };
+                self.due.insert(group, due);
             }
         }
         let overdue = self.due.values().map(|it| it.since.elapsed().as_secs()).max();
@@ -96,7 +104,8 @@ impl Cleaner {
         let (node, now) = (&self.cluster.node, Instant::now());
         let is_led =
             |group| node.group_by_id(group).is_some_and(|it| it.status().role == Role::Leader);
-        let ready = self.due.values().filter(|it| it.turn <= now && is_led(it.tail.group));
+        let is_ready = |it: &&Due| it.turn <= now && it.failed_on != Some(it.records);
+        let ready = self.due.values().filter(is_ready).filter(|it| is_led(it.tail.group));
         ready.min_by_key(|it| it.turn).map(|it| it.tail.clone())
     }
 
@@ -111,6 +120,10 @@ impl Cleaner {
                 match why {
                     Stopped::Waits(why) => {
                         tracing::info!(partition, why, ?pause, "compaction waits")
+                    }
+                    _ if why.is_permanent() => {
+                        due.failed_on = Some(due.records);
+                        tracing::error!(partition, %why, "compaction stops until the partition's closed segments change")
                     }
                     _ => {
                         tracing::warn!(partition, %why, ?pause, "compaction has failed, and is repeated")

@@ -1,6 +1,6 @@
 //! One pass over one partition, within one term of its leader.
 //!
-//! Promise: one `Clean` is in flight, at a low priority. Bytes that are written, and an eighth of those that are read, keep to
+//! Promise: one `Clean` is in flight, at a low priority unless it is a long command. Bytes that are written, and an eighth of those that are read, keep to
 //! the node's rate. A checkpoint follows only a pass that has walked every segment below its limit.
 
 use std::sync::Arc;
@@ -10,15 +10,18 @@ use bytes::Bytes;
 use polyraft::{GroupHandle, Obstacle, Priority, ProposeError, ReadError, SyncState};
 use polyraft_service::memory;
 use polyraft_service::mutation::Mutation;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::timeout;
 
 use super::filter::Filter;
+use super::pace::Pace;
 use super::plan::Plan;
 use crate::cluster::{Cluster, PARTITION_KIND};
 use crate::metrics::METERS;
-use crate::partition::{Clean, Partition, Place, Query, Roll, Segment, Tail, batches};
+use crate::partition::{
+    Clean, Partition, Place, Query, Roll, Segment, Tail, batches, offset_after,
+};
 use crate::records::Unreadable;
-use crate::topic_settings::{TopicSettings, WITH_COMPACTION};
+use crate::topic_settings::{MESSAGE_BYTES_MAX, TopicSettings, WITH_COMPACTION};
 
 /// Of the batches that one command replaces, unless the first is larger.
 const CHUNK_BYTES_MAX: u64 = 512 << 10;
@@ -27,7 +30,7 @@ const CHUNKS_PER_SECOND: u64 = 32;
 const READ_BYTES_PER_WRITTEN: u64 = 8;
 /// Uncompressed batches up to this size are not worth another thread.
 const IN_PLACE_BYTES_MAX: usize = 4 << 10;
-/// For the leadership, and for the registry's answer.
+/// For the leadership.
 const START_WAIT_MAX: Duration = Duration::from_secs(2);
 const MEMORY_BYTES_DEFAULT: usize = 128 << 20;
 /// Survivors leave this much of a full disk to the commands that free space.
@@ -46,6 +49,15 @@ pub enum Stopped {
     Propose(#[from] ProposeError),
     #[error("a batch cannot be rewritten: {0}")]
     Batch(#[from] Unreadable),
+    #[error("a batch has {0} bytes once it is compressed again; {MESSAGE_BYTES_MAX} are allowed")]
+    Grown(usize),
+}
+
+impl Stopped {
+    /// Whether a pass over the same records would stop in the same way.
+    pub fn is_permanent(&self) -> bool {
+        matches!(self, Self::Batch(_) | Self::Grown(_))
+    }
 }
 
 const NOT_LEADER: Stopped = Stopped::Waits("this node does not lead it");
@@ -55,29 +67,27 @@ struct Pass<'a> {
     tail: &'a Tail,
     partition: Partition,
     settings: TopicSettings,
-    /// When the bytes so far are within the rate.
-    paced_until: Instant,
+    pace: Pace,
 }
 
 /// Closes the active segment if that is overdue, and cleans the log if that is due.
 pub async fn run(cluster: &Cluster, tail: &Tail) -> Result<(), Stopped> {
     let group = cluster.node.group_by_id(tail.group).ok_or(NOT_LEADER)?;
     let leader = timeout(START_WAIT_MAX, group.lead()).await.ok().flatten().ok_or(NOT_LEADER)?;
-    // An old copy may lack a longer lag or another policy, and a removal is final.
-    let registry = timeout(START_WAIT_MAX, cluster.node.read_metadata()).await;
-    let registry = registry.ok().and_then(Result::ok).or_else(|| cluster.registry_for_full_disk());
+    let registry = cluster.registry_for_removals().await;
     let registry = registry.ok_or(Stopped::Waits("the registry does not answer"))?;
     let Some(topic) = registry.topic_by_id(tail.topic) else { return Ok(()) };
     if cluster.node.cluster_version() < WITH_COMPACTION {
         return Err(Stopped::Waits("the cluster version is too low"));
     }
     let group = leader.group().with_priority(Priority::Low).without_topic_minimum();
-    if cluster.node.fitness().is_just_recovered() && !cluster.is_on_full_disk(&group) {
+    if cluster.holds_removals(&group) {
         return Err(Stopped::Waits("the registry was recovered less than ten minutes ago"));
     }
-    let (partition, settings) = (Partition::new(group), TopicSettings::of(topic));
+    let (partition, settings) = (Partition::new(group), TopicSettings::of(&registry, topic));
     drop(registry);
-    let mut pass = Pass { cluster, tail, partition, settings, paced_until: Instant::now() };
+    let pace = Pace::new(cluster.settings.cleaner_bytes_per_second);
+    let mut pass = Pass { cluster, tail, partition, settings, pace };
     leader.run(pass.run()).await.ok_or(NOT_LEADER)?
 }
 
@@ -143,7 +153,7 @@ impl Pass<'_> {
                 }
                 data => data?,
             };
-            offset = end_of(&data);
+            offset = offset_after(&data).ok_or(Stopped::Changed)?;
             filter = work_on(data, move |data| filter.map(data).map(|()| filter)).await?;
         }
         Ok(Arc::new(filter))
@@ -163,10 +173,14 @@ impl Pass<'_> {
         while clean.next_front < segment.bytes {
             (clean.from, clean.front) = (clean.to, clean.next_front);
             let data = self.read_at(segment, clean.front).await?;
-            (clean.to, clean.next_front) = (end_of(&data), clean.front + data.len() as u64);
+            clean.to = offset_after(&data).ok_or(Stopped::Changed)?;
+            clean.next_front += data.len() as u64;
             let (filter, bytes) = (filter.clone(), data.len());
             let survivors = work_on(data, move |data| filter.survivors(data)).await?;
-            self.pace(survivors.len() as u64).await;
+            if survivors.len() > MESSAGE_BYTES_MAX {
+                return Err(Stopped::Grown(survivors.len()));
+            }
+            self.pace.admit(survivors.len() as u64).await;
             self.check_may_write(survivors.len())?;
             self.propose(clean.command(&survivors)).await?;
             METERS.compacted_bytes.increment(bytes.saturating_sub(survivors.len()) as u64);
@@ -197,24 +211,16 @@ impl Pass<'_> {
         let rate = self.cluster.settings.cleaner_bytes_per_second;
         let bytes_max = CHUNK_BYTES_MAX.min(rate / CHUNKS_PER_SECOND) as usize;
         let data = self.partition.read(place, offset, bytes_max, true).await?;
-        self.pace(data.len() as u64 / READ_BYTES_PER_WRITTEN).await;
+        self.pace.admit(data.len() as u64 / READ_BYTES_PER_WRITTEN).await;
         if data.is_empty() { Err(Stopped::Changed) } else { Ok(data) }
-    }
-
-    /// Waits until the bytes so far are within the rate, and counts these.
-    async fn pace(&mut self, bytes: u64) {
-        sleep_until(self.paced_until).await;
-        let rate = self.cluster.settings.cleaner_bytes_per_second;
-        let catch_up = Duration::from_secs(1) / CHUNKS_PER_SECOND as u32;
-        let earliest = Instant::now().checked_sub(catch_up).unwrap_or(self.paced_until);
-        let time = Duration::from_secs_f64(bytes as f64 / rate as f64);
-        self.paced_until = self.paced_until.max(earliest) + time;
     }
 
     /// Survivors take space before their segment frees any, and a replica that copies the files would never catch up with them.
     fn check_may_write(&self, bytes: usize) -> Result<(), Stopped> {
         let node = &self.cluster.node;
-        let settings = node.metadata().topic_by_id(self.tail.topic).map(TopicSettings::of);
+        let registry = node.metadata();
+        let settings =
+            registry.topic_by_id(self.tail.topic).map(|it| TopicSettings::of(&registry, it));
         let is_short =
             node.fitness().obstacles(PARTITION_KIND).contains(&(node.id(), Obstacle::NoSpace));
         if settings.as_ref() != Some(&self.settings) {
@@ -229,7 +235,15 @@ impl Pass<'_> {
     }
 
     async fn propose(&self, command: Bytes) -> Result<(), Stopped> {
-        let applied = self.partition.group.propose(command).await?;
+        let (group, long_commands) = (&self.partition.group, &self.tail.long_commands);
+        let applied = if long_commands.is_long(&command) {
+            let (group, mut pipeline) = (group.with_priority(Priority::Normal), group.pipeline());
+            let submitted =
+                long_commands.submit(command, &mut |part| pipeline.submit(&group, part));
+            submitted.await?
+        } else {
+            group.propose(command).await?
+        };
         applied.response.is_accepted().then_some(()).ok_or(Stopped::Changed)
     }
 }
@@ -239,11 +253,6 @@ fn catches_up(group: &GroupHandle) -> bool {
     let (status, led) = (group.status(), group.leadership());
     status.replicated < status.compacted
         && led.is_some_and(|led| led.replicas.iter().any(|it| it.state == SyncState::CatchingUp))
-}
-
-/// The offset after the last batch.
-fn end_of(data: &[u8]) -> i64 {
-    batches(data).last().map_or(0, |(_, header)| header.last_offset() + 1)
 }
 
 async fn work_on<T: Send + 'static>(

@@ -12,15 +12,15 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::frames::Frame;
-use super::redirect;
 use super::{End, Pending, Reply, Server};
+use super::{redirect, versions};
 use crate::admin;
 use crate::cluster::{Unavailable, Users};
 use crate::log::order::ProduceOrder;
 use crate::log::produce::Source;
 use crate::log::read_ahead::ReadAhead;
 use crate::metrics::{CloseReason, METERS};
-use crate::protocol::api_versions::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse};
+use crate::protocol::api_versions::ApiVersionsRequest;
 use crate::protocol::fetch::FetchRequest;
 use crate::protocol::produce::ProduceRequest;
 use crate::protocol::sasl_authenticate::SaslAuthenticateRequest;
@@ -268,16 +268,7 @@ fn api_versions(mut call: Call) -> Result<Reply, End> {
     } else {
         (call.version, error_code) = (0, ErrorCode::UNSUPPORTED_VERSION);
     }
-    let versions = |key: &ApiKey| {
-        let (min_version, max_version) = key.versions().into_inner();
-        ApiVersion { api_key: key.code(), min_version, max_version }
-    };
-    let api_keys = ApiKey::ALL.iter().map(versions).collect();
-    Ok(call.reply::<ApiVersionsRequest>(&ApiVersionsResponse {
-        error_code,
-        api_keys,
-        throttle_time_ms: 0,
-    }))
+    Ok(call.reply::<ApiVersionsRequest>(&versions::answer(call.version, error_code)))
 }
 
 /// The APIs whose handlers have the same form.

@@ -14,6 +14,7 @@ mod frames;
 mod redirect;
 #[cfg(test)]
 mod tests;
+mod versions;
 
 use std::io::IoSlice;
 use std::net::SocketAddr;

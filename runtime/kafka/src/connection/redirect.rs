@@ -52,7 +52,8 @@ impl Lookup for DescribeClusterResponse {
 
 impl Lookup for FindCoordinatorResponse {
     fn is_incomplete(&self) -> bool {
-        self.error_code == ErrorCode::COORDINATOR_NOT_AVAILABLE
+        let mut codes = self.coordinators.iter().map(|it| it.error_code).chain([self.error_code]);
+        codes.any(|code| code == ErrorCode::COORDINATOR_NOT_AVAILABLE)
     }
 }
 

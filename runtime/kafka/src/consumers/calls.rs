@@ -8,38 +8,63 @@ mod commit;
 mod fetch;
 mod membership;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use polyraft::{Registry, Topic};
 use tokio::time::timeout;
 
-use super::coordinators::Coordinators;
+use super::coordinator::Coordinator;
+use super::coordinators::{Coordinators, checked_partition_of};
 use super::rows::PartitionId;
-use crate::cluster::PARTITION_KIND;
+use crate::cluster::TopicKey;
 use crate::protocol::ErrorCode;
 use crate::security::{Caller, Resource, Right};
 
 /// Longest that a call waits for the registry. Its connection's heartbeats wait behind it.
 const REGISTRY_WAIT_MAX: Duration = Duration::from_secs(2);
 
+/// From this version on, OffsetCommit and OffsetFetch name topics by their ids.
+const WITH_IDS: i16 = 10;
+
+/// The coordinators that one request has looked for, by partition. It waits only once for one that is loading.
+type Found = BTreeMap<u32, Result<Arc<Coordinator>, ErrorCode>>;
+
+/// The registry as a quorum has confirmed it, or else this node's copy.
+struct Current {
+    registry: Arc<Registry>,
+    is_confirmed: bool,
+}
+
 impl Coordinators {
-    /// The registry as a quorum confirms it. Without a quorum it is this node's copy, if that `suffices`.
-    async fn current_registry(
-        &self,
-        suffices: impl FnOnce(&Registry) -> bool,
-    ) -> Result<Arc<Registry>, ErrorCode> {
+    async fn current_registry(&self) -> Current {
         let node = &self.cluster.node;
-        if let Ok(Ok(registry)) = timeout(REGISTRY_WAIT_MAX, node.read_metadata()).await {
-            return Ok(registry);
+        match timeout(REGISTRY_WAIT_MAX, node.read_metadata()).await {
+            Ok(Ok(registry)) => Current { registry, is_confirmed: true },
+            _ => Current { registry: node.metadata(), is_confirmed: false },
         }
-        let copy = node.metadata();
-        suffices(&copy).then_some(copy).ok_or(ErrorCode::COORDINATOR_NOT_AVAILABLE)
+    }
+
+    async fn find_once(&self, id: &str, found: &mut Found) -> Result<Arc<Coordinator>, ErrorCode> {
+        let index = checked_partition_of(id)?;
+        if let Some(outcome) = found.get(&index) {
+            return outcome.clone();
+        }
+        found.entry(index).or_insert(self.of_partition(index).await).clone()
     }
 }
 
-fn has_partitions(registry: &Registry, name: &str, indexes: &[i32]) -> bool {
-    let topic = topic(registry, name);
+impl Current {
+    /// A mere copy is used only if it `suffices`.
+    fn get(&self, suffices: impl FnOnce(&Registry) -> bool) -> Result<&Arc<Registry>, ErrorCode> {
+        let is_usable = self.is_confirmed || suffices(&self.registry);
+        is_usable.then_some(&self.registry).ok_or(ErrorCode::COORDINATOR_NOT_AVAILABLE)
+    }
+}
+
+fn has_partitions(registry: &Registry, topic: TopicKey<'_>, indexes: &[i32]) -> bool {
+    let topic = topic.find(registry);
     indexes.iter().all(|index| partition_id(topic, *index).is_some())
 }
 
@@ -55,23 +80,9 @@ fn check_sight(caller: &Caller, group: &str) -> Result<(), ErrorCode> {
         .ok_or(ErrorCode::GROUP_AUTHORIZATION_FAILED)
 }
 
-fn topic<'a>(registry: &'a Registry, name: &str) -> Option<&'a Topic> {
-    registry.topic(name).filter(|topic| topic.kind() == PARTITION_KIND)
-}
-
 fn partition_id(topic: Option<&Topic>, index: i32) -> Option<PartitionId> {
     let (topic, index) = (topic?, u32::try_from(index).ok()?);
     (index < topic.partitions()).then(|| PartitionId::new(topic.id().get(), index))
-}
-
-/// The topic whose offsets the caller wants to change; `None` if it does not exist.
-fn readable_topic<'a>(
-    caller: &Caller,
-    registry: &'a Registry,
-    name: &str,
-) -> Result<Option<&'a Topic>, ErrorCode> {
-    let may = caller.may(Right::Read, Resource::Topic(name));
-    may.then(|| topic(registry, name)).ok_or(ErrorCode::TOPIC_AUTHORIZATION_FAILED)
 }
 
 fn code<T>(outcome: Result<T, ErrorCode>) -> ErrorCode {

@@ -19,9 +19,7 @@ pub const PROTOCOLS_MAX: usize = 16;
 pub const MEMBERS_MAX: usize = 2_048;
 /// Names, metadata and assignments of one group.
 pub const GROUP_BYTES_MAX: usize = 3 << 20;
-/// Groups of one partition, with the empty ones.
-pub const GROUPS_MAX: usize = 8_192;
-/// All groups of one partition.
+/// All groups of one partition, with the empty ones.
 pub const PARTITION_BYTES_MAX: usize = 16 << 20;
 /// Commands that wait to be proposed to one partition.
 pub const QUEUE_BYTES_MAX: usize = 8 << 20;

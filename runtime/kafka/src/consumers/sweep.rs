@@ -19,11 +19,18 @@ use crate::cluster::Cluster;
 
 /// Between two sweeps, as in Kafka.
 const INTERVAL: Duration = Duration::from_secs(600);
+/// The same while groups near their limit. Those that were only left behind then make room in time.
+const CROWDED_INTERVAL: Duration = Duration::from_secs(20);
 
 /// Sweeps until the coordinator must be loaded again.
 pub async fn run(coordinator: &Coordinator, cluster: &Cluster) -> Result<(), Failure> {
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        for _ in 0..INTERVAL.as_secs() / CROWDED_INTERVAL.as_secs() {
+            tokio::time::sleep(CROWDED_INTERVAL).await;
+            if coordinator.visit(|table| table.is_crowded())? {
+                break;
+            }
+        }
         match sweep(coordinator, cluster).await {
             Err(Failure::Read(error)) => {
                 tracing::warn!(error = with_causes(&error), "cannot sweep consumer offsets");

@@ -18,7 +18,7 @@ use tokio::sync::oneshot::{self, Receiver, Sender};
 use super::commands::{Change, DeleteGroup};
 use super::gauges::{self, GroupCount};
 use super::group::{Group, Identity, Join, Output, Phase, Step, Stored, Ticket};
-use super::limits::{GROUPS_MAX, PARTITION_BYTES_MAX, QUEUE_BYTES_MAX, WRITE_BYTES_MAX};
+use super::limits::{PARTITION_BYTES_MAX, QUEUE_BYTES_MAX, WRITE_BYTES_MAX};
 use crate::protocol::ErrorCode;
 use crate::protocol::join_group::JoinGroupResponse;
 use crate::protocol::sync_group::{SyncGroupRequest, SyncGroupResponse};
@@ -186,6 +186,11 @@ impl Table {
         self.groups.get(id).is_some_and(|entry| !entry.is_used && entry.group.is_vacant())
     }
 
+    /// Whether new groups will soon find no room.
+    pub fn is_crowded(&self) -> bool {
+        self.bytes >= NEW_GROUPS_BYTES_MAX / 2
+    }
+
     pub fn mark_unused(&mut self) {
         self.groups.values_mut().for_each(|entry| entry.is_used = false);
     }
@@ -261,7 +266,7 @@ impl Table {
         if is_disk_full {
             return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
         }
-        if self.groups.len() >= GROUPS_MAX || self.bytes >= NEW_GROUPS_BYTES_MAX {
+        if self.bytes >= NEW_GROUPS_BYTES_MAX {
             if self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
                 self.warned_at = Some(tokio::time::Instant::now());
                 let (refused, groups, bytes) = (id, self.groups.len(), self.bytes);

@@ -79,7 +79,7 @@ impl Nodes {
     /// A client at the coordinator that the node at this position names, once that has loaded its groups.
     async fn client(&self, asked: usize) -> Client {
         let node = until(async || {
-            let request = FindCoordinatorRequest { key: GROUP.into(), key_type: 0 };
+            let request = FindCoordinatorRequest { key: GROUP.into(), ..Default::default() };
             let found = self.coordinators[asked].find_coordinator(&caller(), 3, request).await;
             let node = self.coordinators.get(usize::try_from(found.node_id - 1).ok()?)?;
             node.of_group(GROUP).await.ok().map(|_| node.clone())
@@ -176,7 +176,7 @@ impl Client {
                 committed_leader_epoch: 3,
                 committed_metadata,
             };
-            OffsetCommitRequestTopic { name: name.into(), partitions: vec![partition] }
+            OffsetCommitRequestTopic { name: name.into(), topic_id: 0, partitions: vec![partition] }
         });
         let request = OffsetCommitRequest {
             group_id: GROUP.into(),
@@ -196,7 +196,7 @@ impl Client {
             partition_indexes: indexes.into(),
         };
         let topics = topics.map(|topics| topics.iter().map(topic).collect());
-        let request = OffsetFetchRequest { group_id: GROUP.into(), topics, require_stable: false };
+        let request = OffsetFetchRequest { group_id: GROUP.into(), topics, ..Default::default() };
         let (response, mut lines) =
             (self.node.offset_fetch(&self.caller, 7, request).await, Vec::new());
         for topic in response.topics {
@@ -226,8 +226,10 @@ impl Client {
     }
 
     async fn list(&self, states: &[&str]) -> Vec<String> {
-        let request =
-            ListGroupsRequest { states_filter: states.iter().map(|it| (*it).into()).collect() };
+        let request = ListGroupsRequest {
+            states_filter: states.iter().map(|it| (*it).into()).collect(),
+            types_filter: Vec::new(),
+        };
         let list = async || {
             Some(self.node.list_groups(&self.caller, 4, request.clone()).await)
                 .filter(|it| it.error_code == NONE)
@@ -375,7 +377,11 @@ async fn invalid_joins_and_transactions_are_refused() {
     let synced = node.sync_group(caller, 5, SyncGroupRequest::default()).await;
     assert_eq!(synced.error_code, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
     let found = node
-        .find_coordinator(caller, 3, FindCoordinatorRequest { key: "t".into(), key_type: 1 })
+        .find_coordinator(
+            caller,
+            3,
+            FindCoordinatorRequest { key: "t".into(), key_type: 1, ..Default::default() },
+        )
         .await;
     assert_eq!(
         (found.error_code, found.node_id),
@@ -452,7 +458,7 @@ async fn the_sweep_removes_what_is_due_and_otherwise_proposes_nothing() {
     assert_eq!((rows.len(), client.fetch(None).await.unwrap().len()), (1, 1));
 
     let partitions = vec![OffsetCommitRequestPartition::default()];
-    let topics = vec![OffsetCommitRequestTopic { name: "orders".into(), partitions }];
+    let topics = vec![OffsetCommitRequestTopic { name: "orders".into(), topic_id: 0, partitions }];
     let fleeting = OffsetCommitRequest {
         group_id: GROUP.into(),
         retention_time_ms: 0,
@@ -523,7 +529,7 @@ async fn a_failed_write_reloads_the_groups_without_a_rebalance() {
 async fn lag_is_summed_over_the_subscribed_partitions_while_there_are_members() {
     let nodes = Nodes::start(1).await;
     for (topic, index) in nodes.topics.iter().flat_map(|topic| [(topic, 0), (topic, 1)]) {
-        let append = Roll::of(&TopicSettings::of(topic))
+        let append = Roll::of(&TopicSettings::default())
             .append(&batch(None, &[(0, &b"v"[..]); 10]), Default::default());
         nodes.cluster.local.node(1).partition(topic, index).unwrap().propose(append).await.unwrap();
     }

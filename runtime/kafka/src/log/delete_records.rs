@@ -7,6 +7,7 @@ use std::time::Duration;
 use prost::Message;
 
 use super::{Logs, Replica, code_of_proposal, deadline, on_each, topic};
+use crate::cluster::TopicKey;
 use crate::partition::{Outcome, Trim};
 use crate::protocol::ErrorCode;
 use crate::protocol::delete_records::*;
@@ -23,8 +24,9 @@ impl Logs {
         let (registry, deadline) = (self.cluster.node.metadata(), deadline(request.timeout_ms));
         let mut replicas = Vec::new();
         for DeleteRecordsTopic { name, partitions } in &request.topics {
-            let topic = topic(&registry, name, caller.may(Right::Admin, Resource::Topic(name)));
-            let deletes = topic.is_ok_and(|topic| TopicSettings::of(topic).deletes);
+            let may = |name: &str| caller.may(Right::Admin, Resource::Topic(name));
+            let topic = topic(&registry, TopicKey::Name(name), may);
+            let deletes = topic.is_ok_and(|topic| TopicSettings::of(&registry, topic).deletes);
             for &DeleteRecordsPartition { partition_index, offset } in partitions {
                 let replica = topic.and_then(|topic| self.leader(topic, partition_index, -1));
                 let replica =

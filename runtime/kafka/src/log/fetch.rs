@@ -14,21 +14,27 @@ use std::time::Duration;
 use bytes::Bytes;
 use polyraft::{Leadership, NodeId, ReadError, Topic};
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
+use super::hints::Hints;
 use super::read_ahead::{self, ReadAhead, Wanted};
 use super::{Logs, Replica, all_of, code_of_read, known_in, topic};
-use crate::cluster::Cluster;
+use crate::cluster::{Broker, Cluster, TopicKey};
 use crate::metrics::METERS;
-use crate::partition::{Answer, Partition, Place, Query, Waiter, batches};
+use crate::partition::{Answer, Partition, Place, Query, Waiter, offset_after};
 use crate::protocol::fetch::*;
 use crate::protocol::{ApiKey, ErrorCode};
 use crate::security::{Caller, Resource, Right};
 
 /// What the large responses of a node hold together until they are written.
 pub const MEMORY_BYTES: usize = 256 << 20;
-/// A response of this size, or of one batch, takes none of that.
+/// A response of this size takes none of that.
 const SMALL_BYTES_MAX: usize = 256 << 10;
+/// Nor does a first batch of this size. A fetch that finds no memory for a larger one gets nothing, after a pause.
+const FREE_BATCH_BYTES_MAX: usize = 4 << 20;
+const NO_MEMORY_PAUSE: Duration = Duration::from_millis(200);
+/// From this version on, topics are named by their ids.
+const WITH_IDS: i16 = 13;
 /// Of a response, and of one partition in it, unless its first batch is larger.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 const PARTITION_BYTES_MAX: usize = 4 << 20;
@@ -101,8 +107,27 @@ impl Logs {
             }
             fetched = self.gather((caller, ahead), version, &request, None).await;
         }
+        self.add_hints(&mut fetched.response, version);
         METERS.fetched_bytes.increment(fetched.bytes as u64);
         fetched
+    }
+
+    fn add_hints(&self, response: &mut FetchResponse, version: i16) {
+        let mut hints = Hints::default();
+        for FetchableTopicResponse { topic, topic_id, partitions } in &mut response.responses {
+            let topic = TopicKey::of(version >= WITH_IDS, topic, *topic_id);
+            for answer in partitions {
+                let (partition, code) = ((topic, answer.partition_index), answer.error_code);
+                if let Some((leader_id, leader_epoch)) =
+                    hints.leader(&self.cluster, partition, code)
+                {
+                    answer.current_leader = LeaderIdAndEpoch { leader_id, leader_epoch };
+                }
+            }
+        }
+        let endpoint =
+            |Broker { id, host, port, rack }| NodeEndpoint { node_id: id, host, port, rack };
+        response.node_endpoints = hints.into_brokers().map(endpoint).collect();
     }
 
     async fn gather(
@@ -115,9 +140,11 @@ impl Logs {
         let registry = self.cluster.node.metadata();
         let (mut fetched, mut unread) = (Fetched::new(FetchResponse::default()), Vec::new());
         let mut looked_up = 0;
-        for (topic_at, FetchTopic { topic: name, partitions }) in request.topics.iter().enumerate()
+        for (topic_at, FetchTopic { topic: name, topic_id, partitions }) in
+            request.topics.iter().enumerate()
         {
-            let topic = topic(&registry, name, caller.may(Right::Read, Resource::Topic(name)));
+            let key = TopicKey::of(version >= WITH_IDS, name, *topic_id);
+            let topic = topic(&registry, key, |it| caller.may(Right::Read, Resource::Topic(it)));
             let mut answers = Vec::with_capacity(partitions.len());
             for (partition_at, asked) in partitions.iter().enumerate() {
                 let mut answer = blank(asked.partition, request.isolation_level);
@@ -144,17 +171,36 @@ impl Logs {
                     tokio::task::yield_now().await;
                 }
             }
-            fetched
-                .response
-                .responses
-                .push(FetchableTopicResponse { topic: name.clone(), partitions: answers });
+            fetched.response.responses.push(FetchableTopicResponse {
+                topic: name.clone(),
+                topic_id: *topic_id,
+                partitions: answers,
+            });
         }
         let room;
         (room, fetched.memory) = self.room(request.max_bytes, &unread);
         let behind = behind(&unread, room);
         fetched.read((&self.cluster, ahead), unread, room, version).await;
+        if !self.charge_large_batch(&mut fetched) {
+            let answers = fetched.response.responses.iter_mut().flat_map(|it| &mut it.partitions);
+            answers.for_each(|answer| answer.records = Some(Bytes::new()));
+            (fetched.bytes, fetched.memory, fetched.is_urgent) = (0, None, true);
+            sleep(NO_MEMORY_PAUSE).await;
+        }
         behind.into_iter().for_each(|unread| self.read_ahead(ahead, unread, &fetched));
         fetched
+    }
+
+    /// Returns false if a first batch has taken the response far beyond its memory, and there is no more.
+    fn charge_large_batch(&self, fetched: &mut Fetched) -> bool {
+        let held = fetched.memory.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+        if fetched.bytes > held + FREE_BATCH_BYTES_MAX {
+            fetched.memory = None;
+            let wanted = fetched.bytes.min(self.fetch_bytes) as u32;
+            fetched.memory = self.fetch_memory.clone().try_acquire_many_owned(wanted).ok();
+            return fetched.memory.is_some();
+        }
+        true
     }
 
     /// Begins the read that follows the records of `unread` in the response. It takes no batch above the limit, which is all that it is charged with.
@@ -276,10 +322,6 @@ fn behind(unread: &[Unread], room: usize) -> Vec<Unread> {
     }
     let behind = unread.iter().filter(|it| it.is_behind());
     behind.map(|it| Unread { bytes_max: limit(it), ..it.clone() }).collect()
-}
-
-fn offset_after(records: &[u8]) -> Option<i64> {
-    batches(records).last().map(|(_, last)| last.last_offset() + 1)
 }
 
 impl Unread {

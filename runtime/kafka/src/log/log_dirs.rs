@@ -16,7 +16,8 @@ impl Logs {
         request: DescribeLogDirsRequest,
     ) -> DescribeLogDirsResponse {
         if !caller.may_see(Resource::Cluster) {
-            return DescribeLogDirsResponse::default();
+            let error_code = ErrorCode::CLUSTER_AUTHORIZATION_FAILED;
+            return DescribeLogDirsResponse { error_code, ..Default::default() };
         }
         let asked: Option<BTreeSet<_>> = request.topics.as_ref().map(|topics| {
             topics
@@ -42,12 +43,15 @@ impl Logs {
             partitions.sort_by_key(|it| it.partition_index);
             DescribeLogDirsTopic { name: name.into(), partitions }
         });
-        let log_dir = self.cluster.node.config().data_dir().display().to_string();
+        let node = &self.cluster.node;
+        let log_dir = node.config().data_dir().display().to_string();
         let result = DescribeLogDirsResult {
             error_code: ErrorCode::NONE,
             log_dir,
             topics: topics.collect(),
+            total_bytes: node.disk_bytes().and_then(|it| it.try_into().ok()).unwrap_or(-1),
+            usable_bytes: node.room_bytes().try_into().unwrap_or(-1),
         };
-        DescribeLogDirsResponse { throttle_time_ms: 0, results: vec![result] }
+        DescribeLogDirsResponse { results: vec![result], ..Default::default() }
     }
 }

@@ -5,6 +5,7 @@
 
 mod delete_records;
 mod fetch;
+mod hints;
 mod inflation;
 mod log_dirs;
 mod offsets;
@@ -23,7 +24,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
 use self::inflation::Inflation;
-use crate::cluster::{Cluster, PARTITION_KIND, leader_epoch};
+use crate::cluster::{Cluster, TopicKey, leader_epoch};
 use crate::partition::{Answer, Partition, Query, Tail, Tails};
 use crate::protocol::ErrorCode;
 
@@ -41,7 +42,9 @@ pub struct Logs {
     inflation: Inflation,
     /// One permit per byte that large fetch responses may hold.
     fetch_memory: Arc<Semaphore>,
-    /// The same for the batches that wait for their commit.
+    /// All of them.
+    fetch_bytes: usize,
+    /// The same as `fetch_memory`, for the batches that wait for their commit.
     produce_memory: Arc<Semaphore>,
     /// And for records that are read before their fetch.
     ahead_memory: Arc<Semaphore>,
@@ -62,7 +65,22 @@ impl Logs {
             .map(|bytes_max| Arc::new(Semaphore::new(memory::part(&cluster.node, 16, bytes_max))));
         let ahead_bytes = memory::part(&cluster.node, 256, read_ahead::MEMORY_BYTES);
         let (ahead_memory, inflation) = (Arc::new(Semaphore::new(ahead_bytes)), Inflation::new());
-        Arc::new(Self { cluster, tails, inflation, fetch_memory, produce_memory, ahead_memory })
+        let fetch_bytes = fetch_memory.available_permits();
+        Arc::new(Self {
+            cluster,
+            tails,
+            inflation,
+            fetch_memory,
+            fetch_bytes,
+            produce_memory,
+            ahead_memory,
+        })
+    }
+
+    /// As many slow consumers would.
+    #[cfg(test)]
+    pub fn take_fetch_memory(&self) -> tokio::sync::OwnedSemaphorePermit {
+        self.fetch_memory.clone().try_acquire_many_owned(self.fetch_bytes as u32).unwrap()
     }
 
     /// Whether offsets jump after a restore or a recovery.
@@ -106,17 +124,17 @@ impl Replica {
     }
 }
 
-/// The topic of this name, if the client is allowed to use it.
-fn topic<'a>(registry: &'a Registry, name: &str, is_allowed: bool) -> Result<&'a Topic, ErrorCode> {
-    if !is_allowed {
-        return Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED);
-    }
-    // A node that has just started knows no topic yet. Clients would take that for a deletion.
-    let unknown = match registry.revision() {
-        0 => ErrorCode::NOT_LEADER_OR_FOLLOWER,
-        _ => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
-    };
-    registry.topic(name).filter(|topic| topic.kind() == PARTITION_KIND).ok_or(unknown)
+/// The topic, if its name `is_allowed` to the client.
+fn topic<'a>(
+    registry: &'a Registry,
+    key: TopicKey<'_>,
+    is_allowed: impl FnOnce(&str) -> bool,
+) -> Result<&'a Topic, ErrorCode> {
+    key.find_if(registry, is_allowed).map_err(|code| match registry.revision() {
+        // A node that has just started knows no topic yet. Clients would take that for a deletion.
+        0 if code != ErrorCode::TOPIC_AUTHORIZATION_FAILED => ErrorCode::NOT_LEADER_OR_FOLLOWER,
+        _ => code,
+    })
 }
 
 fn deadline(timeout_ms: i32) -> Duration {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use polyraft::ReadError;
 
 use super::{Logs, Replica, TIMEOUTS, code_of_read, on_each, topic};
+use crate::cluster::TopicKey;
 use crate::partition::{Answer, Partition, Place, Query, batches};
 use crate::protocol::ErrorCode;
 use crate::protocol::list_offsets::*;
@@ -18,6 +19,10 @@ const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 /// From version 7 on.
 const MAX_TIMESTAMP: i64 = -3;
+/// From versions 8, 9 and 11 on. All records are local, and none is in a remote tier or waits for one.
+const EARLIEST_LOCAL: i64 = -4;
+const LATEST_TIERED: i64 = -5;
+const EARLIEST_PENDING_UPLOAD: i64 = -6;
 /// The replica id with which tools ask a follower.
 const ANY_REPLICA: i32 = -2;
 /// The epoch and the offset for an epoch that the partition has not reached.
@@ -35,11 +40,18 @@ impl Logs {
         mut request: ListOffsetsRequest,
     ) -> ListOffsetsResponse {
         let (registry, repeated) = (self.cluster.node.metadata(), take_repeated(&mut request));
-        let (lowest, mut replicas) =
-            (if version < 7 { EARLIEST } else { MAX_TIMESTAMP }, Vec::new());
+        let lowest = match version {
+            ..=6 => EARLIEST,
+            7 => MAX_TIMESTAMP,
+            8 => EARLIEST_LOCAL,
+            9 | 10 => LATEST_TIERED,
+            11.. => EARLIEST_PENDING_UPLOAD,
+        };
+        let mut replicas = Vec::new();
         for ListOffsetsTopic { name, partitions } in &request.topics {
             let is_allowed = caller.may_see(Resource::Topic(name));
-            let (topic, repeated) = (topic(&registry, name, is_allowed), repeated.get(name));
+            let (topic, repeated) =
+                (topic(&registry, TopicKey::Name(name), |_| is_allowed), repeated.get(name));
             for asked in partitions {
                 let (index, epoch) = (asked.partition_index, asked.current_leader_epoch);
                 let replica = match topic {
@@ -81,7 +93,8 @@ impl Logs {
         };
         match timestamp {
             LATEST => Ok(at(end, None)),
-            EARLIEST => Ok(at(start, epoch_after.filter(|_| start < end))),
+            LATEST_TIERED | EARLIEST_PENDING_UPLOAD => Ok(Found::default()),
+            EARLIEST | EARLIEST_LOCAL => Ok(at(start, epoch_after.filter(|_| start < end))),
             MAX_TIMESTAMP => self.latest(&replica.partition, start).await.map_err(code_of_read),
             _ => self.search(&replica.partition, timestamp, start).await.map_err(code_of_read),
         }
@@ -168,7 +181,8 @@ impl Logs {
     ) -> OffsetForLeaderEpochResponse {
         let (registry, mut replicas) = (self.cluster.node.metadata(), Vec::new());
         for OffsetForLeaderTopic { topic: name, partitions } in &request.topics {
-            let topic = topic(&registry, name, caller.may_see(Resource::Topic(name)));
+            let topic =
+                topic(&registry, TopicKey::Name(name), |it| caller.may_see(Resource::Topic(it)));
             for asked in partitions {
                 let leader =
                     |topic| self.leader(topic, asked.partition, asked.current_leader_epoch);

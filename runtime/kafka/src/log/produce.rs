@@ -12,15 +12,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use polyraft::limits::COMMAND_BYTES_MAX;
 use polyraft::{Ack, Applied, GroupHandle, GroupId, Outage, ProposeError, Registry, Topic};
 use polyraft_service::mutation::Mutation;
 use prost::Message;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::hints::Hints;
 use super::order::{OpenBatch, ProduceOrder};
 use super::{Logs, Replica, code_of_proposal, deadline, known_in, topic};
-use crate::cluster::Cluster;
+use crate::cluster::{Broker, Cluster, TopicKey};
 use crate::metrics::METERS;
 use crate::partition::{AppendMode, ConnectionId, IN_FLIGHT_BYTES_MAX, Outcome, Query, Roll, Tail};
 use crate::protocol::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
@@ -28,10 +30,12 @@ use crate::protocol::produce::*;
 use crate::protocol::{ApiKey, ErrorCode};
 use crate::records::{self, BatchHeader, Invalid, Rules};
 use crate::security::{Caller, Resource, Right};
-use crate::topic_settings::{MESSAGE_BYTES_MAX, TopicSettings};
+use crate::topic_settings::{MESSAGE_BYTES_MAX, TopicSettings, WITH_COMPACTION};
 
 /// Bytes of the batches that wait for their commit, on a node.
 pub const MEMORY_BYTES: usize = 256 << 20;
+/// What commands take at most beside their batch.
+const HEADERS_BYTES_MAX: usize = 1 << 10;
 /// A batch counts as this many bytes at least among those in flight.
 const CHARGE_MIN: usize = 1 << 10;
 /// Bytes that are checked before other requests get the thread.
@@ -47,8 +51,15 @@ const HANG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 type Appended = Result<PartitionProduceResponse, Invalid>;
 type Submitted = Result<JoinHandle<Result<Appended, ProposeError>>, Invalid>;
-/// A partition's index, its batch, and what became of that.
-type Sent = (i32, OpenBatch, Submitted);
+
+/// One partition of a request.
+struct Sent {
+    index: i32,
+    open: OpenBatch,
+    /// Only such a batch gets a leader hint. The client retries at once then, and others could overtake one that is not yet refused.
+    is_idempotent: bool,
+    submitted: Submitted,
+}
 
 /// The connection that a request came from.
 pub struct Source<'a> {
@@ -89,13 +100,16 @@ impl Logs {
         let mut checked_bytes = 0;
         let mut topics = Vec::with_capacity(request.topic_data.len());
         for TopicProduceData { name, partition_data } in request.topic_data {
-            let found = topic(&registry, &name, caller.may(Right::Write, Resource::Topic(&name)));
+            let may = |name: &str| caller.may(Right::Write, Resource::Topic(name));
+            let found = topic(&registry, TopicKey::Name(&name), may);
             let found = refused.clone().map_or(found.map_err(|code| refusal(code, "")), Err);
-            let target = found.map(|it| Target::new(it, version, terms, self.cluster.now_ms()));
+            let target =
+                found.map(|it| Target::new((&registry, it), version, terms, self.cluster.now_ms()));
             let mut partitions = Vec::with_capacity(partition_data.len());
             for PartitionProduceData { index, records } in partition_data {
                 let batch = records.unwrap_or_default();
-                let is_compressed = BatchHeader::parse(&batch).is_some_and(|it| it.is_compressed());
+                let (is_compressed, is_idempotent) = BatchHeader::parse(&batch)
+                    .map_or((false, false), |it| (it.is_compressed(), it.producer_id >= 0));
                 checked_bytes +=
                     batch.len().max(if is_compressed { INFLATED_BYTES_GUESS } else { CHARGE_MIN });
                 let open = source.order.begin(
@@ -116,7 +130,7 @@ impl Logs {
                         _ => refused,
                     })
                     .inspect_err(|refused| open.refuse(refused.code));
-                partitions.push((index, open, submitted));
+                partitions.push(Sent { index, open, is_idempotent, submitted });
                 if checked_bytes > CHECKED_AT_ONCE {
                     checked_bytes = 0;
                     tokio::task::yield_now().await;
@@ -124,7 +138,7 @@ impl Logs {
             }
             topics.push((name, partitions));
         }
-        response(topics, version)
+        response(self.cluster.clone(), topics, version)
     }
 
     /// This node's copy may be behind the client's, so a quorum confirms that a partition is unknown. Returns false if none has.
@@ -190,7 +204,9 @@ impl Logs {
         let (roll, handle) = (self.roll(&target.settings, &tail)?, target.handle(group));
         let indexes_blocks = self.cluster.node.cluster_version() >= AppendMode::WITH_BLOCKS;
         let mode = AppendMode { may_be_first, indexes_blocks, skips_lost: self.skips_lost() };
-        let submit = |batch: &[u8]| open.submit(&handle, roll.append(batch, mode));
+        let submit = |batch: &[u8]| {
+            tail.long_commands.submit(roll.append(batch, mode), &mut |it| open.submit(&handle, it))
+        };
         let is_log_time = target.settings.log_append_time;
         let applied = match is_log_time {
             true => self.submit_stamped(&replica, batch, submit).await?,
@@ -235,13 +251,30 @@ impl Logs {
         Ok(submit(&records::with_append_time(batch, last.ms as i64)))
     }
 
+    /// The limit that a batch of this size exceeds, and its name.
+    fn exceeded(&self, settings: &TopicSettings, bytes: usize) -> Option<(usize, &'static str)> {
+        let node = &self.cluster.node;
+        let whole_max = COMMAND_BYTES_MAX - HEADERS_BYTES_MAX;
+        let (max, limit) = match settings.max_message_bytes {
+            MESSAGE_BYTES_MAX if bytes > MESSAGE_BYTES_MAX => {
+                (MESSAGE_BYTES_MAX, "this server's limit")
+            }
+            max if bytes > max => (max, "the topic's max.message.bytes"),
+            _ if bytes <= whole_max => return None,
+            _ if node.cluster_version() < WITH_COMPACTION => {
+                (whole_max, "the limit below cluster version 15")
+            }
+            // All parts of a long command wait in the queue together.
+            _ => {
+                let queued_max = node.batching().queue_bytes_max.saturating_sub(HEADERS_BYTES_MAX);
+                (queued_max, "the limit by batching.queue_bytes_max")
+            }
+        };
+        (bytes > max).then_some((max, limit))
+    }
+
     fn admit(&self, target: &Target<'_>, group: &GroupHandle, bytes: usize) -> Result<(), Invalid> {
-        let max = target.settings.max_message_bytes;
-        if bytes > max {
-            let limit = match max {
-                MESSAGE_BYTES_MAX => "this server's limit",
-                _ => "the topic's max.message.bytes",
-            };
+        if let Some((max, limit)) = self.exceeded(&target.settings, bytes) {
             let rule = format!("a record batch has {bytes} bytes; {limit} is {max}");
             return Err(refusal(ErrorCode::MESSAGE_TOO_LARGE, rule));
         }
@@ -306,12 +339,12 @@ impl Logs {
 
 impl<'a> Target<'a> {
     fn new(
-        topic: &'a Topic,
+        (registry, topic): (&Registry, &'a Topic),
         version: i16,
         (acks, deadline, began): (i16, Duration, Instant),
         now_ms: u64,
     ) -> Self {
-        let (settings, now) = (TopicSettings::of(topic), now_ms as i64);
+        let (settings, now) = (TopicSettings::of(registry, topic), now_ms as i64);
         let rules = Rules {
             produce_version: version,
             timestamps: now.saturating_sub_unsigned(settings.timestamp_before_max_ms)
@@ -384,6 +417,9 @@ fn appended(
         // Every client retries this code, in order.
         return Err(refusal(ErrorCode::NOT_LEADER_OR_FOLLOWER, advice));
     }
+    if outcome.error == i32::from(ErrorCode::CORRUPT_MESSAGE.0) {
+        return Err(refusal(ErrorCode::CORRUPT_MESSAGE, "a part of the batch was skipped"));
+    }
     if outcome.error != 0 {
         let BatchHeader { producer_id, producer_epoch, base_sequence, .. } = header;
         let rule = format!(
@@ -401,12 +437,16 @@ fn appended(
     })
 }
 
-async fn response(topics: Vec<(String, Vec<Sent>)>, version: i16) -> ProduceResponse {
+async fn response(
+    cluster: Arc<Cluster>,
+    topics: Vec<(String, Vec<Sent>)>,
+    version: i16,
+) -> ProduceResponse {
     let mut responses = Vec::with_capacity(topics.len());
-    let mut answered = Vec::new();
+    let (mut answered, mut hints) = (Vec::new(), Hints::default());
     for (name, partitions) in topics {
         let mut partition_responses = Vec::with_capacity(partitions.len());
-        for (index, open, submitted) in partitions {
+        for Sent { index, open, is_idempotent, submitted } in partitions {
             let failed = |code, message| {
                 open.refuse(code);
                 Err(refusal(code, message))
@@ -421,14 +461,21 @@ async fn response(topics: Vec<(String, Vec<Sent>)>, version: i16) -> ProduceResp
             };
             // It counts as answered only with its whole request.
             answered.push(open);
-            partition_responses.push(PartitionProduceResponse {
-                index,
-                ..appended.unwrap_or_else(|it| failure(it, version))
-            });
+            let mut answer = appended.unwrap_or_else(|it| failure(it, version));
+            let partition = (TopicKey::Name(&name), index);
+            if is_idempotent
+                && let Some((leader_id, leader_epoch)) =
+                    hints.leader(&cluster, partition, answer.error_code)
+            {
+                answer.current_leader = LeaderIdAndEpoch { leader_id, leader_epoch };
+            }
+            partition_responses.push(PartitionProduceResponse { index, ..answer });
         }
         responses.push(TopicProduceResponse { name, partition_responses });
     }
-    ProduceResponse { responses, throttle_time_ms: 0 }
+    let endpoint = |Broker { id, host, port, rack }| NodeEndpoint { node_id: id, host, port, rack };
+    let node_endpoints = hints.into_brokers().map(endpoint).collect();
+    ProduceResponse { responses, throttle_time_ms: 0, node_endpoints }
 }
 
 fn failure(Invalid { code, message, record }: Invalid, version: i16) -> PartitionProduceResponse {

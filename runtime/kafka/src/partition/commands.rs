@@ -7,9 +7,10 @@
 //! | 3 | as 1; an unknown producer may begin at any sequence |
 //! | 5, 7 | as 1 and 3; the first batch that begins in a block of its file is indexed. From cluster version 12 on |
 //! | 9 to 15, odd | as 1 to 7; the batch gets no offset that may have been lost. From cluster version 13 on |
-//! | 16 | the length of a [`Clean`] as a varint, that, and the surviving batches. From cluster version 15 on, as are the next two |
+//! | 16 | the length of a [`Clean`] as a varint, that, and the surviving batches. From cluster version 15 on, as are the next three |
 //! | 17 | [`Checkpoint`] |
 //! | 18 | [`Close`] |
+//! | 19 | a [`Part`]: its number in a byte, 1 for the last or else 0, and its piece of a long command |
 //!
 //! Settings travel in the command, because replicas read the registry at different times.
 
@@ -18,6 +19,7 @@ use polyraft::ApplyError;
 use prost::Message;
 
 use super::cleaning::{CHECKPOINT, CLEAN, CLOSE, Checkpoint, Clean, Close};
+use super::long_commands::{PART, Part};
 use super::rows::{self, Segment};
 use crate::records::BatchHeader;
 use crate::topic_settings::TopicSettings;
@@ -41,6 +43,7 @@ pub enum Command<'a> {
     Clean(Clean, &'a [u8]),
     Checkpoint(Checkpoint),
     Close(Close),
+    Part(Part<'a>),
 }
 
 pub struct Append<'a> {
@@ -192,6 +195,9 @@ impl<'a> Command<'a> {
             }
             (&CHECKPOINT, rest) => rows::decode(rest).map(Self::Checkpoint),
             (&CLOSE, rest) => rows::decode(rest).map(Self::Close),
+            (&PART, &[number, is_last @ 0..=1, ref piece @ ..]) => {
+                Ok(Self::Part(Part { number, is_last: is_last == 1, piece }))
+            }
             (&kind, mut rest) if rest.len() > 16 => {
                 let mode = AppendMode::decode(kind).ok_or_else(unknown)?;
                 let roll = Roll { bytes: rest.get_u64(), ms: rest.get_u64() };

@@ -5,6 +5,7 @@
 //! Not here: checking a batch (`records`), and the queries (`index`).
 
 mod clean;
+mod parts;
 
 use std::sync::Arc;
 
@@ -86,6 +87,22 @@ impl PartitionMachine {
         debug_assert!(follows(*start, first), "offsets from {start} to {first} have no segment");
     }
 
+    fn carry_out(
+        &mut self,
+        state: &mut dyn State,
+        at: &ApplyContext,
+        command: &[u8],
+    ) -> Result<Outcome, ApplyError> {
+        match Command::decode(command)? {
+            Command::Append(append) => self.append(state, at, append),
+            Command::Trim(trim) => self.trim(state, trim),
+            Command::Clean(clean, survivors) => self.clean(state, &clean, survivors),
+            Command::Checkpoint(checkpoint) => self.checkpoint(state, checkpoint, at.time_ms),
+            Command::Close(close) => self.close(state, close),
+            Command::Part(part) => self.join(state, at, part),
+        }
+    }
+
     fn append(
         &mut self,
         state: &mut dyn State,
@@ -109,6 +126,7 @@ impl PartitionMachine {
         debug_assert!(epoch >= self.head.epoch, "the leader epoch falls to {epoch}");
         if std::mem::replace(&mut self.head.epoch, epoch) != epoch {
             EPOCHS.put(state, epoch.into(), &EpochRow { start: base })?;
+            parts::remove_abandoned(state, at)?;
         }
         let mut segment = self.segment_for(state, roll, batch.len() as u64, at.time_ms)?;
         // Neither the offset nor the epoch is under the batch's checksum.
@@ -248,13 +266,7 @@ impl StateMachine for PartitionMachine {
         at: &ApplyContext,
         command: &[u8],
     ) -> Result<Response, ApplyError> {
-        let outcome = match Command::decode(command)? {
-            Command::Append(append) => self.append(state, at, append)?,
-            Command::Trim(trim) => self.trim(state, trim)?,
-            Command::Clean(clean, survivors) => self.clean(state, &clean, survivors)?,
-            Command::Checkpoint(checkpoint) => self.checkpoint(state, checkpoint, at.time_ms)?,
-            Command::Close(close) => self.close(state, close)?,
-        };
+        let outcome = self.carry_out(state, at, command)?;
         self.check_invariants();
         let body = outcome.encode_to_vec().into();
         Ok(if outcome.error == 0 { Response::Accepted(body) } else { Response::Rejected(body) })

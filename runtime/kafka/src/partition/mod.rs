@@ -11,6 +11,7 @@ mod cleaning;
 mod commands;
 mod first_batches;
 mod index;
+mod long_commands;
 mod machine;
 mod producers;
 mod rows;
@@ -26,6 +27,8 @@ pub use self::cleaning::{Checkpoint, Clean, Close, Closed};
 pub use self::commands::{AppendMode, Outcome, Roll, Trim};
 pub use self::first_batches::ConnectionId;
 pub use self::index::{Answer, Place, Query};
+#[cfg(feature = "simulation")]
+pub use self::long_commands::LongCommands;
 pub use self::machine::PartitionMachine;
 use self::rows::INDEX_INTERVAL_BYTES;
 pub use self::rows::Segment;
@@ -43,7 +46,12 @@ pub fn batches(data: &[u8]) -> impl Iterator<Item = (usize, BatchHeader)> {
     headers(data).take_while(|(at, header)| at + header.bytes <= data.len())
 }
 
-/// The same, and also a batch that is cut off after its header.
+/// The offset after the last of them.
+pub fn offset_after(data: &[u8]) -> Option<i64> {
+    batches(data).last().map(|(_, last)| last.last_offset() + 1)
+}
+
+/// The same as [`batches`], and also a batch that is cut off after its header.
 fn headers(data: &[u8]) -> impl Iterator<Item = (usize, BatchHeader)> {
     let parse = |at: usize| Some((at, BatchHeader::parse(data.get(at..)?)?));
     std::iter::successors(parse(0), move |(at, header)| parse(at + header.bytes))

@@ -8,6 +8,7 @@
 //! | `i`, base offset of a batch, or the end of the one before a survivor of compaction | [`IndexRow`] |
 //! | `e`, leader epoch | [`EpochRow`] |
 //! | `p`, producer id | [`super::producers::Producer`] |
+//! | `t`, the number of a part | [`PartRow`] |
 //!
 //! A segment is a state file, whose id is its base offset until the first compaction. It holds record batches as Kafka's protocol has them.
 
@@ -30,6 +31,7 @@ pub const SEGMENTS: Table = Table(b's');
 pub const INDEX: Table = Table(b'i');
 pub const EPOCHS: Table = Table(b'e');
 pub const PRODUCERS: Table = Table(b'p');
+pub const PARTS: Table = Table(b't');
 
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct Head {
@@ -111,6 +113,16 @@ pub struct EpochRow {
     /// The first offset that was written in the epoch.
     #[prost(int64, tag = "1")]
     pub start: i64,
+}
+
+/// A part of a long command, until the last one comes.
+#[derive(Clone, PartialEq, Message)]
+pub struct PartRow {
+    /// Of its entry.
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    #[prost(bytes = "vec", tag = "2")]
+    pub piece: Vec<u8>,
 }
 
 pub fn decode<M: Message + Default>(bytes: &[u8]) -> Result<M, ApplyError> {

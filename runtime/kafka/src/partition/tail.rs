@@ -17,6 +17,7 @@ use super::cleaning::Closed;
 use super::commands::Trim;
 use super::first_batches::FirstBatches;
 use super::index::{Answer, Place};
+use super::long_commands::LongCommands;
 use super::rows::Segment;
 
 /// Batches whose places are kept.
@@ -29,7 +30,10 @@ const APPEND_TIME_LEAD_MAX_MS: u64 = 60_000;
 
 /// The tails of one node.
 #[derive(Default)]
-pub struct Tails(Mutex<BTreeMap<(TopicId, u32), Weak<Tail>>>);
+pub struct Tails {
+    all: Mutex<BTreeMap<(TopicId, u32), Weak<Tail>>>,
+    long_commands: Arc<LongCommands>,
+}
 
 /// It lasts as long as its state machine.
 pub struct Tail {
@@ -39,6 +43,8 @@ pub struct Tail {
     /// One permit per byte of [`IN_FLIGHT_BYTES_MAX`].
     pub in_flight: Arc<Semaphore>,
     pub first_batches: FirstBatches,
+    /// The node's.
+    pub long_commands: Arc<LongCommands>,
     append_time: Mutex<AppendTime>,
     applied: Mutex<Applied>,
 }
@@ -87,24 +93,38 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Tails {
+    #[cfg(feature = "simulation")]
+    pub fn with(long_commands: LongCommands) -> Self {
+        Self { long_commands: long_commands.into(), ..Self::default() }
+    }
+
     /// The tail for a new state machine. It replaces that of the partition's earlier one.
     pub fn open(&self, group: GroupId, topic: TopicId, index: u32) -> Arc<Tail> {
         let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX));
         let (first_batches, append_time, applied) = Default::default();
-        let tail =
-            Arc::new(Tail { group, topic, index, in_flight, first_batches, append_time, applied });
-        lock(&self.0).insert((topic, index), Arc::downgrade(&tail));
+        let long_commands = self.long_commands.clone();
+        let tail = Arc::new(Tail {
+            group,
+            topic,
+            index,
+            in_flight,
+            first_batches,
+            long_commands,
+            append_time,
+            applied,
+        });
+        lock(&self.all).insert((topic, index), Arc::downgrade(&tail));
         tail
     }
 
     pub fn get(&self, topic: TopicId, index: u32) -> Option<Arc<Tail>> {
-        lock(&self.0).get(&(topic, index))?.upgrade()
+        lock(&self.all).get(&(topic, index))?.upgrade()
     }
 
     /// It also forgets those whose machines are gone.
     pub fn all(&self) -> Vec<Arc<Tail>> {
         let mut all = Vec::new();
-        lock(&self.0).retain(|_, tail| tail.upgrade().map(|tail| all.push(tail)).is_some());
+        lock(&self.all).retain(|_, tail| tail.upgrade().map(|tail| all.push(tail)).is_some());
         all
     }
 }

@@ -327,3 +327,33 @@ fn a_clean_that_does_not_fit_its_segment_changes_nothing() {
     log.apply(&NEVER.append(&one, RELEASED)).unwrap();
     assert_eq!((log.files(), log.machine.state_bytes()), (vec![0, 3, 4], Some(4 * bytes)));
 }
+
+#[test]
+fn a_long_command_counts_only_whole_and_leaves_no_rows() {
+    let parts = |value: u8| {
+        let command = NEVER.append(&batch(None, &[(1, &[value; 100][..])]), RELEASED);
+        long_commands::LongCommands::above(100).parts(&command)
+    };
+    let waiting =
+        |log: &Log| rows::PARTS.first::<rows::PartRow>(&log.state, 0..9, 9).unwrap().len();
+    let mut log = Log::new();
+    parts(1)[..3].iter().for_each(|part| assert!(log.apply(part).is_ok()));
+    for part in parts(2) {
+        log.reopen();
+        assert_eq!((log.ask(Query::default()).end, log.apply(&part).is_ok()), (0, true));
+    }
+    assert_eq!((log.ask(Query::default()).end, waiting(&log)), (1, 0));
+    assert!(log.state.read_file(0, 0, usize::MAX).unwrap().unwrap().ends_with(&[2, 2, 0]));
+
+    log.apply(&parts(3)[0]).unwrap();
+    assert_eq!(log.apply(&parts(3)[3]), Err(ErrorCode::CORRUPT_MESSAGE), "two are missing");
+
+    let short = NEVER.append(&batch(None, &[(1, &b"x"[..])]), RELEASED);
+    for (term_of_part, term, left) in [(2, 2, 1), (2, 3, 0)] {
+        log.term = term_of_part;
+        log.apply(&parts(4)[0]).unwrap();
+        log.term = term;
+        log.apply(&short).unwrap();
+        assert_eq!(waiting(&log), left, "only a later leader removes it");
+    }
+}

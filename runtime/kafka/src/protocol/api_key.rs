@@ -50,40 +50,41 @@ macro_rules! api_keys {
 
 // Name = code, versions, first flexible version.
 //
-// Produce starts at 0 although it is served from 3, or older librdkafka would stop compressing.
+// Produce starts at 0 although it is served from 3, or older librdkafka would stop compressing. It ends at 11, and
+// InitProducerId at 5, because later versions announce kinds of transactions.
 api_keys! {
-    Produce = 0, 0..=9, Some(9);
-    Fetch = 1, 4..=12, Some(12);
-    ListOffsets = 2, 1..=7, Some(6);
-    Metadata = 3, 0..=12, Some(9);
-    OffsetCommit = 8, 2..=8, Some(8);
-    OffsetFetch = 9, 1..=7, Some(6);
-    FindCoordinator = 10, 0..=3, Some(3);
+    Produce = 0, 0..=11, Some(9);
+    Fetch = 1, 4..=18, Some(12);
+    ListOffsets = 2, 1..=11, Some(6);
+    Metadata = 3, 0..=13, Some(9);
+    OffsetCommit = 8, 2..=10, Some(8);
+    OffsetFetch = 9, 1..=10, Some(6);
+    FindCoordinator = 10, 0..=6, Some(3);
     JoinGroup = 11, 0..=9, Some(6);
     Heartbeat = 12, 0..=4, Some(4);
     LeaveGroup = 13, 0..=5, Some(4);
     SyncGroup = 14, 0..=5, Some(4);
-    DescribeGroups = 15, 0..=5, Some(5);
-    ListGroups = 16, 0..=4, Some(3);
+    DescribeGroups = 15, 0..=6, Some(5);
+    ListGroups = 16, 0..=5, Some(3);
     SaslHandshake = 17, 0..=1, None;
-    ApiVersions = 18, 0..=3, Some(3);
+    ApiVersions = 18, 0..=4, Some(3);
     CreateTopics = 19, 2..=7, Some(5);
     DeleteTopics = 20, 1..=6, Some(4);
     DeleteRecords = 21, 0..=2, Some(2);
-    InitProducerId = 22, 0..=4, Some(2);
+    InitProducerId = 22, 0..=5, Some(2);
     OffsetForLeaderEpoch = 23, 2..=4, Some(4);
     DescribeConfigs = 32, 1..=4, Some(4);
     AlterConfigs = 33, 0..=2, Some(2);
-    DescribeLogDirs = 35, 1..=2, Some(2);
+    DescribeLogDirs = 35, 1..=4, Some(2);
     SaslAuthenticate = 36, 0..=2, Some(2);
     CreatePartitions = 37, 0..=3, Some(2);
     DeleteGroups = 42, 0..=2, Some(2);
     ElectLeaders = 43, 0..=2, Some(2);
     IncrementalAlterConfigs = 44, 0..=1, Some(1);
-    AlterPartitionReassignments = 45, 0..=0, Some(0);
+    AlterPartitionReassignments = 45, 0..=1, Some(0);
     ListPartitionReassignments = 46, 0..=0, Some(0);
     OffsetDelete = 47, 0..=0, None;
-    DescribeCluster = 60, 0..=1, Some(0);
+    DescribeCluster = 60, 0..=2, Some(0);
 }
 
 impl ApiKey {

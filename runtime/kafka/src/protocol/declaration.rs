@@ -3,12 +3,12 @@
 //! Fields stand in wire order, and the first struct of each direction is the message:
 //!
 //! ```text
-//! name: Type [versions] {null from version} = default,
+//! name: Type [versions] {null from version} as tag number = default,
 //! ```
 //!
 //! All after the type is optional. Outside its versions a field is not written, and reads as its
 //! default. `{null from N}` marks an `Option` that may not be null before version N: there `None`
-//! is written as empty, and null is refused.
+//! is written as empty, and null is refused. A field with a tag is written after the others, unless it has its default.
 //!
 //! Promise: outside tests, requests get only a decoder and responses only an encoder.
 //! Not here: the encoding of single values (`reader`, `writer`).
@@ -51,7 +51,7 @@ macro_rules! api {
 macro_rules! message {
     ($decodes:meta, $encodes:meta, $name:ident {
         $($field:ident: $type:ty $([$versions:expr])? $({null from $nullable:literal})?
-            $(= $default:expr)?,)*
+            $(as tag $tag:literal)? $(= $default:expr)?,)*
     }) => {
         #[derive(Debug, Clone, PartialEq)]
         pub struct $name {
@@ -69,12 +69,19 @@ macro_rules! message {
             fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
                 let mut message = Self::default();
                 $($(if ($versions).contains(&reader.version()))? {
-                    message.$field = Decode::decode(reader)?;
+                    if !is_tagged!($($tag)?) {
+                        message.$field = Decode::decode(reader)?;
+                    }
                     $(if reader.version() < $nullable && message.$field.is_none() {
                         return Err(Malformed::Null);
                     })?
                 })*
-                reader.skip_tagged_fields()?;
+                reader.read_tagged_fields(&mut |_tag, _field| {
+                    $($(if _tag == $tag {
+                        message.$field = Decode::decode(_field)?;
+                    })?)*
+                    Ok(())
+                })?;
                 Ok(message)
             }
         }
@@ -82,14 +89,21 @@ macro_rules! message {
         #[cfg($encodes)]
         impl Encode for $name {
             fn encode(&self, writer: &mut Writer) {
+                #[allow(unused_mut, reason = "few structs have tagged fields")]
+                let mut tagged: Vec<(usize, &dyn Encode)> = Vec::new();
                 $($(if ($versions).contains(&writer.version()))? {
+                    $(if is_tagged!($tag) {
+                        if self.$field != Self::default().$field {
+                            tagged.push(($tag, &self.$field));
+                        }
+                    } else)?
                     $(if writer.version() < $nullable && self.$field.is_none() {
                         <$type>::encode(&empty(), writer);
                     } else)? {
                         self.$field.encode(writer);
                     }
                 })*
-                writer.no_tagged_fields();
+                writer.tagged_fields(&tagged);
             }
         }
 
@@ -106,6 +120,15 @@ macro_rules! message {
                 message
             }
         }
+    };
+}
+
+macro_rules! is_tagged {
+    () => {
+        false
+    };
+    ($tag:literal) => {
+        true
     };
 }
 

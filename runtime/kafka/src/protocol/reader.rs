@@ -40,6 +40,8 @@ pub trait Decode: Sized {
     fn decode(reader: &mut Reader) -> Result<Self, Malformed>;
 }
 
+type ReadTagged<'a> = dyn FnMut(usize, &mut Reader) -> Result<(), Malformed> + 'a;
+
 /// The unread part of one message.
 pub struct Reader {
     rest: Bytes,
@@ -66,14 +68,18 @@ impl Reader {
         self.rest
     }
 
-    /// Ends a struct. No served version has a tagged field that the server needs.
+    /// Ends a header.
     pub fn skip_tagged_fields(&mut self) -> Result<(), Malformed> {
+        self.read_tagged_fields(&mut |_, _| Ok(()))
+    }
+
+    /// Ends a struct. `read` gets each tag and its field.
+    pub fn read_tagged_fields(&mut self, read: &mut ReadTagged<'_>) -> Result<(), Malformed> {
         if self.flexible {
             for _ in 0..self.varint()? {
-                let _tag = self.varint()?;
-                let length = self.varint()?;
+                let (tag, length) = (self.varint()?, self.varint()?);
                 self.require(length)?;
-                self.rest.advance(length);
+                read(tag, &mut Self { rest: self.rest.split_to(length), ..*self })?;
             }
         }
         Ok(())

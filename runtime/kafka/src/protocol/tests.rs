@@ -72,7 +72,8 @@ fn produce_before_version_3_can_be_read_and_answered() {
         ..Default::default()
     };
     let topic = TopicProduceResponse { name: "t".into(), partition_responses: vec![partition] };
-    let response = ProduceResponse { responses: vec![topic], throttle_time_ms: 9 };
+    let response =
+        ProduceResponse { responses: vec![topic], throttle_time_ms: 9, ..Default::default() };
     let ends: [&[u8]; 3] = [b"", b"\0\0\0\x09", b"\xff\xff\xff\xff\xff\xff\xff\xff\0\0\0\x09"];
     for (version, end) in (0..).zip(ends) {
         let request: ProduceRequest =
@@ -178,7 +179,8 @@ fn large_byte_fields_of_a_response_are_shared() {
     let (small, large) = (vec![1; COPIED_BYTES_MAX], Bytes::from(vec![2; COPIED_BYTES_MAX + 1]));
     let partitions = [large.clone(), small.into(), large.clone()]
         .map(|records| PartitionData { records: Some(records), ..Default::default() });
-    let topic = FetchableTopicResponse { topic: "t".into(), partitions: partitions.into() };
+    let topic =
+        FetchableTopicResponse { topic: "t".into(), topic_id: 0, partitions: partitions.into() };
     let response = FetchResponse { responses: vec![topic], ..Default::default() };
     // Only a flexible version has bytes after the last records.
     for (version, count) in [(11, 4), (12, 5)] {

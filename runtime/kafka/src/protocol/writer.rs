@@ -45,10 +45,23 @@ impl Writer {
         self.flexible = flexible;
     }
 
-    /// Ends a struct.
+    /// Ends a header.
     pub fn no_tagged_fields(&mut self) {
+        self.tagged_fields(&[]);
+    }
+
+    /// Ends a struct. The tags must ascend.
+    pub fn tagged_fields(&mut self, fields: &[(usize, &dyn Encode)]) {
         if self.flexible {
-            self.copied.push(0);
+            self.varint(fields.len());
+            for (tag, value) in fields {
+                let mut apart = Self::new(self.version, true);
+                value.encode(&mut apart);
+                let bytes = &apart.into_chunks().concat()[PREFIX_BYTES..];
+                self.varint(*tag);
+                self.varint(bytes.len());
+                self.copied.extend_from_slice(bytes);
+            }
         }
     }
 

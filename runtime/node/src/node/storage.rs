@@ -58,6 +58,18 @@ impl Node {
         self.tables().map_or(u64::MAX, |[_, state]| state.room_bytes())
     }
 
+    /// The size of the file system that has the data directory; `None` if it cannot be told.
+    ///
+    /// # Examples
+    /// ```
+    /// # fn run(node: polyraft::Node) {
+    /// let free_share = node.disk_bytes().map(|all| node.room_bytes() as f64 / all as f64);
+    /// # }
+    /// ```
+    pub fn disk_bytes(&self) -> Option<u64> {
+        self.tables().and_then(|_| crate::space::disk_bytes(self.config().data_dir()))
+    }
+
     /// Bytes of rows that the groups of this node have applied, and that are not in the state's file yet. They may take up to
     /// four times as much of [`Node::room_bytes`]. Never waits.
     ///

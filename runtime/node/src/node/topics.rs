@@ -159,7 +159,7 @@ impl Node {
         let delete = |registry: &Registry| {
             registry.topic_at(topic, epoch).map(|_| Command::DeleteTopic(topic, epoch))
         };
-        metadata_calls::commit(self.parts(), delete).await.map(drop)
+        metadata_calls::commit_unplanned(self.parts(), delete).await.map(drop)
     }
 
     /// A handle for a partition, wherever its replicas are. Its proposals obey the topic's current minimum of replicas in

@@ -25,6 +25,8 @@ type side struct {
 	producers map[string]int64
 	// The leader epoch of each partition.
 	epochs map[place]int32
+	// The id that each topic had last.
+	ids map[string][16]byte
 }
 
 type episode struct {
@@ -46,7 +48,7 @@ type episode struct {
 func newEpisode(seed uint64, addresses [2]string, versions map[int16]versionRange, results *report, verbose bool) *episode {
 	e := &episode{Rand: rand.New(rand.NewPCG(seed, 0)), seed: seed, versions: versions, results: results, verbose: verbose}
 	for at, address := range addresses {
-		e.sides[at] = &side{connection{address: address}, map[string]string{}, map[string]int64{}, map[place]int32{}}
+		e.sides[at] = &side{connection{address: address}, map[string]string{}, map[string]int64{}, map[place]int32{}, map[string][16]byte{}}
 	}
 	e.topics, e.trimmed = map[string]*topic{}, map[place]bool{}
 	e.group = group{name: e.name("group"), state: dead}
@@ -178,5 +180,5 @@ func sameOutcomes(kafka, polyraft fields) bool {
 
 func onlyReads(request kmsg.Request) bool {
 	return slices.Contains([]kmsg.Key{kmsg.Metadata, kmsg.DescribeConfigs, kmsg.Fetch, kmsg.ListOffsets, kmsg.OffsetFetch,
-		kmsg.OffsetForLeaderEpoch, kmsg.DescribeGroups, kmsg.ListGroups, kmsg.Heartbeat}, kmsg.Key(request.Key()))
+		kmsg.OffsetForLeaderEpoch, kmsg.DescribeGroups, kmsg.ListGroups, kmsg.Heartbeat, kmsg.FindCoordinator}, kmsg.Key(request.Key()))
 }

@@ -22,9 +22,9 @@ type fields map[string]string
 var (
 	// Texts for people, hints, and what each server chooses itself.
 	notCompared = []string{"Version", "UnknownTags", "ThrottleMillis", "ErrorMessage", "Documentation", "TopicID", "ClusterID",
-		"Brokers", "ControllerID", "ClientHost", "SessionID", "CurrentLeader", "ConfigSynonyms"}
-	// The first of these that a struct has identifies it in a list. The order of a list is not compared.
-	identifying = []string{"Topic", "Partition", "Group", "ResourceName", "Name", "MemberID"}
+		"Brokers", "ControllerID", "ClientHost", "SessionID", "CurrentLeader", "ConfigSynonyms", "Port"}
+	// A topic, or else the first of these that a struct has, identifies it in a list. The order of a list is not compared.
+	identifying = []string{"Partition", "Group", "ResourceName", "Name", "MemberID", "Key"}
 	began       = time.Now()
 )
 
@@ -61,8 +61,8 @@ func (f *flattener) addStruct(prefix string, value reflect.Value, at place) {
 		f.fields[prefix+"ErrorCode"] = kerr.TypedErrorForCode(int16(code.Int())).Message
 		return
 	}
-	if name := value.FieldByName("Topic"); name.IsValid() {
-		at.topic = text(name)
+	if value.FieldByName("Topic").IsValid() {
+		at.topic = f.topicName(value)
 	}
 	if index := value.FieldByName("Partition"); index.IsValid() {
 		at.partition = int32(index.Int())
@@ -83,10 +83,24 @@ func (f *flattener) addStruct(prefix string, value reflect.Value, at place) {
 	}
 }
 
+// topicName returns the name of a struct's topic, of which later versions have only the id.
+func (f *flattener) topicName(item reflect.Value) string {
+	name, id := text(item.FieldByName("Topic")), item.FieldByName("TopicID")
+	for known, itsID := range f.side.ids {
+		if name == "" && id.IsValid() && id.Interface() == itsID {
+			return known
+		}
+	}
+	return name
+}
+
 func (f *flattener) addList(path string, list reflect.Value, at place) {
 	seen := map[string]int{}
 	for index := range list.Len() {
 		item, key := list.Index(index), ""
+		if item.FieldByName("Topic").IsValid() {
+			key = f.topicName(item)
+		}
 		for _, name := range identifying {
 			if field := item.FieldByName(name); field.IsValid() && key == "" {
 				key = f.scalar(name, field, at)

@@ -41,7 +41,8 @@ type member struct {
 
 func (e *episode) groupSteps() []func() {
 	return []func(){e.joinNew, e.joinNew, e.joinWrongly, e.rejoin, e.rejoin, e.rejoin, e.replaceStatic, e.sync, e.sync, e.sync, e.heartbeat,
-		e.heartbeat, e.leave, e.commit, e.commit, e.commit, e.fetchOffsets, e.fetchOffsets, e.deleteOffsets, e.deleteGroup, e.listGroups}
+		e.heartbeat, e.leave, e.commit, e.commit, e.commit, e.fetchOffsets, e.fetchOffsets, e.deleteOffsets, e.deleteGroup, e.listGroups,
+		e.findCoordinators}
 }
 
 func (s *side) memberID(name string) string {
@@ -290,6 +291,9 @@ func (e *episode) listGroups() {
 	if e.chance(50) {
 		request.StatesFilter = []string{pick(e, stable, "stable", "Empty", preparing, "Nonsense")}
 	}
+	if e.chance(30) {
+		request.TypesFilter = []string{pick(e, "classic", "Classic", "consumer")}
+	}
 	e.both(request)
 }
 
@@ -300,6 +304,12 @@ func (e *episode) deleteGroup() {
 		e.group.generation = 0
 	}
 	e.observe()
+}
+
+func (e *episode) findCoordinators() {
+	request := versioned(e, kmsg.NewPtrFindCoordinatorRequest())
+	request.CoordinatorKey, request.CoordinatorKeys = e.group.name, []string{e.group.name, e.name("no-group")}
+	e.both(request)
 }
 
 // findCoordinator waits until all coordinators serve.

@@ -24,6 +24,8 @@ var intended = []struct{ api, note, field, kafka, polyraft, reason string }{
 		"For a duplicate, Kafka reports the producer's timestamp as a log append time."},
 	{"ListOffsets", "largest timestamp after a deletion", "", "", "",
 		"Kafka may return a record that DeleteRecords has deleted."},
+	{"OffsetCommit", "", "ErrorCode", "GROUP_ID_NOT_FOUND", "ILLEGAL_GENERATION",
+		"As before version 9, so that the members of a group that a restore has lost join again."},
 	{"DescribeGroups", "rebalancing", "MemberAssignment", "", `""`,
 		"During a rebalance no assignment is in force. Kafka 3 hides the old one too."},
 }

@@ -158,11 +158,12 @@ func (e *episode) fetch() {
 		for index, at := range places {
 			request.Topics[0].Partitions[index].CurrentLeaderEpoch = epoch(s, at)
 		}
+		request.Topics[0].TopicID = s.id(places[0].topic)
 	})
 }
 
 func (e *episode) listOffsets() {
-	const latest, earliest, newest = -1, -2, -3
+	const latest, earliest, newest, earliestLocal, latestTiered, earliestPending = -1, -2, -3, -4, -5, -6
 	request := versioned(e, kmsg.NewPtrListOffsetsRequest())
 	request.IsolationLevel = pick[int8](e, 0, 1)
 	places, epoch := e.places(), e.leaderEpoch()
@@ -173,7 +174,7 @@ func (e *episode) listOffsets() {
 	for _, at := range places {
 		timestamp := firstTimestamp + e.Int64N(timeSpan/5+40)*5
 		if e.chance(40) {
-			timestamp = pick[int64](e, latest, earliest, newest, 0)
+			timestamp = pick[int64](e, latest, earliest, newest, newest, 0, earliestLocal, latestTiered, earliestPending)
 		}
 		// Which records share a millisecond differs between two servers.
 		if t := e.topics[at.topic]; timestamp == newest && t != nil && t.hasClockTimes {

@@ -26,7 +26,9 @@ func (e *episode) commit() {
 		}
 		request.Topics[0].Partitions = append(request.Topics[0].Partitions, offset)
 	}
-	e.both(request, func(s *side) { request.MemberID = s.memberID(who.name) })
+	e.both(request, func(s *side) {
+		request.MemberID, request.Topics[0].TopicID = s.memberID(who.name), s.id(places[0].topic)
+	})
 	e.observe()
 }
 
@@ -38,7 +40,13 @@ func (e *episode) fetchOffsets() {
 			request.Topics = append(request.Topics, kmsg.OffsetFetchRequestTopic{Topic: name, Partitions: []int32{0, 1, 77}})
 		}
 	}
-	e.both(request)
+	e.both(request, func(s *side) {
+		asked := kmsg.OffsetFetchRequestGroup{Group: e.group.name, MemberEpoch: -1}
+		for _, it := range request.Topics {
+			asked.Topics = append(asked.Topics, kmsg.OffsetFetchRequestGroupTopic{Topic: it.Topic, TopicID: s.id(it.Topic), Partitions: it.Partitions})
+		}
+		request.Groups = []kmsg.OffsetFetchRequestGroup{asked, {Group: e.name("no-group"), MemberEpoch: -1, Topics: asked.Topics}}
+	})
 }
 
 func (e *episode) deleteOffsets() {

@@ -3,6 +3,7 @@ package main
 // Requests for topics and their settings.
 
 import (
+	"crypto/md5"
 	"fmt"
 	"maps"
 	"slices"
@@ -24,15 +25,23 @@ type topic struct {
 	hasClockTimes bool
 }
 
-// Values to try. None makes retention delete a record.
+// Values to try. None makes retention or compaction delete a record.
 var settingValues = map[string][]string{
 	"retention.ms":                    {"-1", "86400000", "-2", "soon"},
 	"retention.bytes":                 {"-1", "1000000000", "1.5"},
-	"max.message.bytes":               {"300", "1000", "100000", "-1"},
+	"max.message.bytes":               {"300", "1000", "100000", "10485760", "-1"},
 	"message.timestamp.type":          {"CreateTime", "LogAppendTime", "Never"},
 	"message.timestamp.before.max.ms": {"60000", "86400000", "-1"},
 	"segment.ms":                      {"86400000", "0"},
-	"cleanup.policy":                  {"delete", "shred"},
+	"cleanup.policy":                  {"delete", "compact", "compact,delete", "shred"},
+	"min.cleanable.dirty.ratio":       {"0.1", "1.5"},
+	"min.compaction.lag.ms":           {"0", "60000", "-1"},
+	"max.compaction.lag.ms":           {"50000", "86400000", "0"},
+	"delete.retention.ms":             {"86400000", "172800000", "-1"},
+	"compression.type":                {"producer", "zip"},
+	"compression.lz4.level":           {"1", "18"},
+	"unclean.leader.election.enable":  {"true", "false", "maybe"},
+	"segment.jitter.ms":               {"0", "10", "-1"},
 	"no.such.setting":                 {"1"},
 }
 
@@ -138,7 +147,7 @@ func (e *episode) settle() {
 // learnTopics returns false while a partition is not served yet.
 func (e *episode) learnTopics(s *side) bool {
 	request := kmsg.NewPtrMetadataRequest()
-	request.Version = 9
+	request.Version = 12
 	for _, name := range []string{"a", "b", "c"} {
 		request.Topics = append(request.Topics, kmsg.MetadataRequestTopic{Topic: new(e.name(name))})
 	}
@@ -157,6 +166,7 @@ func (e *episode) learnTopics(s *side) bool {
 		if found.ErrorCode != 0 {
 			return false
 		}
+		s.ids[name] = found.TopicID
 		if e.topics[name] == nil {
 			e.topics[name] = &topic{}
 		}
@@ -165,6 +175,14 @@ func (e *episode) learnTopics(s *side) bool {
 		}
 	}
 	return true
+}
+
+// id returns the last id of a topic, which may be deleted, or else one that no topic has.
+func (s *side) id(name string) [16]byte {
+	if _, known := s.ids[name]; !known {
+		s.ids[name] = md5.Sum([]byte(name))
+	}
+	return s.ids[name]
 }
 
 func (s *side) serves(at place) bool {

@@ -76,11 +76,14 @@ pub(super) trait Simulated {
     /// Creates what clients need, and starts them. Returns the groups that they write to.
     async fn begin(&mut self, world: &mut World) -> Vec<GroupId>;
 
+    /// Between two short faults, while every node runs.
+    async fn disturb(&mut self, _: &mut World) {}
+
     /// A fault on `victim` has just begun, and leaves a majority.
     fn on_lasting_fault(&mut self, victim: NodeId, sound: NodeId);
 
     /// Compares what is stored with what clients were told. They have ended.
-    async fn check(&mut self);
+    async fn check(&mut self, world: &mut World);
 }
 
 fn fault_of(seed: u64) -> Fault {
@@ -125,6 +128,7 @@ pub(super) async fn play<S: Simulated>(run: Run) -> Report {
     play.clients.set_phase(Phase::Turbulent);
     for _ in 0..SHORT_FAULTS {
         play.short_fault().await;
+        play.service.disturb(&mut play.world).await;
     }
     play.clients.set_phase(Phase::Calm);
     play.await_progress().await;
@@ -134,7 +138,7 @@ pub(super) async fn play<S: Simulated>(run: Run) -> Report {
 
     play.clients.set_phase(Phase::Ending);
     play.until("clients end", |play| play.clients.have_ended()).await;
-    let checked = tokio::time::timeout(CALM, play.service.check()).await;
+    let checked = tokio::time::timeout(CALM, play.service.check(&mut play.world)).await;
     checked.expect("what is stored can be read");
     play.clients.add_to(play.world.end().await)
 }

@@ -2,9 +2,11 @@
 
 use super::super::registry_calls::{RegistryCalls, TopicChange};
 use super::*;
+use crate::cluster_defaults::{self, ClusterDefaults};
 use crate::protocol::alter_configs as whole;
 use crate::protocol::describe_configs::*;
 use crate::protocol::incremental_alter_configs::*;
+use crate::topic_settings::TopicSettings;
 
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
@@ -155,7 +157,7 @@ async fn a_change_of_an_outdated_topic_is_decided_again() {
 }
 
 #[tokio::test]
-async fn descriptions_have_sources_and_brokers_are_read_only() {
+async fn descriptions_have_sources_and_single_brokers_are_read_only() {
     let cluster = start(1).await;
     let (broker, reader) = (&cluster.brokers[0], granted(&[(Right::Read, "t")]));
     create(broker, with(topic("t", 1, 1), "retention.ms", Some("5"))).await;
@@ -174,7 +176,7 @@ async fn descriptions_have_sources_and_brokers_are_read_only() {
     let facts =
         describe(broker, &caller(), BROKER, "1", &["node.id", "message.max.bytes"]).await.configs;
     let facts: Vec<_> = facts.iter().map(|it| (it.value.as_deref(), it.read_only)).collect();
-    assert_eq!(facts, [(Some("1"), true), (Some("1048588"), true)]);
+    assert_eq!(facts, [(Some("1"), true), (Some("1048588"), false)]);
     let address = describe(broker, &caller(), BROKER, "1", &["advertised.listeners"]).await.configs;
     assert_eq!(address[0].value.as_deref(), Some("PLAINTEXT://node-1:9092"));
     assert_eq!(describe(broker, &caller(), BROKER, "2", &[]).await.error_code, INVALID);
@@ -188,6 +190,48 @@ async fn descriptions_have_sources_and_brokers_are_read_only() {
         assert_eq!(alter(broker, &caller(), changing(BROKER, "1", &[change])).await, code);
         assert_eq!(alter(broker, &reader, changing(BROKER, "1", &[change])).await, denied);
     }
+}
+
+#[tokio::test]
+async fn the_clusters_defaults_count_for_topics_without_their_own_values() {
+    let cluster = start(3).await;
+    let (broker, other) = (&cluster.brokers[0], &cluster.brokers[1]);
+    create(broker, topic("t", 1, 1)).await;
+    create(broker, with(topic("own", 1, 1), "retention.ms", Some("5"))).await;
+    let set =
+        async |changes: &[Change<'_>]| alter(other, &caller(), changing(BROKER, "", changes)).await;
+    let defaults = [
+        (SET, "log.retention.ms", Some("-1")),
+        (SET, "num.partitions", Some("4")),
+        (SET, "default.replication.factor", Some("2")),
+    ];
+    until(async || (set(&defaults).await == NONE).then_some(())).await;
+    for (name, value, code) in [
+        ("log.retention.ms", "soon", INVALID),
+        ("log.retention.hours", "1", INVALID),
+        ("default.replication.factor", "4", ErrorCode::INVALID_REPLICATION_FACTOR),
+    ] {
+        assert_eq!(set(&[(DELETE, "num.partitions", None), (SET, name, Some(value))]).await, code);
+    }
+    let (reader, change) = (granted(&[(Right::Admin, "t")]), changing(BROKER, "", &defaults));
+    assert_eq!(alter(broker, &reader, change).await, ErrorCode::CLUSTER_AUTHORIZATION_FAILED);
+    assert_eq!(describe(broker, &caller(), BROKER, "", &[]).await.configs.len(), 3);
+    let retention = async |name| {
+        let described = describe(broker, &caller(), TOPIC, name, &["retention.ms"]).await.configs;
+        let settings = TopicSettings::of(&broker.node.metadata(), &broker.topic(name).unwrap());
+        (settings.retention_ms, described[0].config_source)
+    };
+    assert_eq!([retention("t").await, retention("own").await], [(None, 3), (Some(5), 1)]);
+    let new = try_create(broker, &caller(), vec![topic("new", -1, -1)]).await.remove(0);
+    assert_eq!((new.num_partitions, new.replication_factor), (4, 2));
+    let why = ClusterDefaults::of(&broker.node.metadata()).check_none().unwrap_err();
+    assert!(why.contains("log.retention.ms, num.partitions"), "{why}");
+
+    assert_eq!(set(&[(DELETE, "log.retention.ms", None)]).await, NONE);
+    assert_eq!(retention("t").await, (Some(604_800_000), 5));
+    assert!(
+        cluster_defaults::check("log.retention.ms", "-1", 14).unwrap_err().ends_with("it has 14")
+    );
 }
 
 #[tokio::test]

@@ -4,8 +4,10 @@ mod compaction;
 mod damage;
 mod guards;
 mod hangs;
+mod large;
 mod order;
 mod partitions;
+mod versions;
 
 use polyraft::{GroupHandle, NodeId, StateMachine, TopicSpec};
 use polyraft_service::listener::{self, Listener};
@@ -20,7 +22,7 @@ use crate::cluster::{Cluster, PARTITION_KIND};
 use crate::partition::{PartitionMachine, Tails, batches};
 use crate::protocol::fetch::*;
 use crate::protocol::produce::*;
-use crate::protocol::{ErrorCode, Request, decode_response, encode_request};
+use crate::protocol::{ApiKey, ErrorCode, Request, decode_response, encode_request};
 use crate::records::testing::batch;
 use crate::retention::Retention;
 
@@ -105,12 +107,14 @@ impl Brokers {
     }
 }
 
+/// The latest that has the names of topics.
+fn version<R: Request>() -> i16 {
+    if R::KEY == ApiKey::Fetch { 12 } else { *R::KEY.versions().end() }
+}
+
 impl Client {
     async fn send<R: Request>(&mut self, request: &R) {
-        self.0
-            .write_all(&encode_request(request, *R::KEY.versions().end(), 7, "test"))
-            .await
-            .unwrap();
+        self.0.write_all(&encode_request(request, version::<R>(), 7, "test")).await.unwrap();
     }
 
     /// `None` if the connection has ended.
@@ -121,7 +125,7 @@ impl Client {
     }
 
     async fn receive<R: Request>(&mut self) -> R::Response {
-        decode_response::<R>(self.frame().await.unwrap(), *R::KEY.versions().end()).unwrap().1
+        decode_response::<R>(self.frame().await.unwrap(), version::<R>()).unwrap().1
     }
 
     async fn call<R: Request>(&mut self, request: &R) -> R::Response {
@@ -193,7 +197,10 @@ fn fetch(offsets: &[i64], bytes_max: usize) -> FetchRequest {
         partition_max_bytes,
         ..Default::default()
     };
-    let topics =
-        vec![FetchTopic { topic: "t".into(), partitions: (0..).zip(offsets).map(of).collect() }];
+    let topics = vec![FetchTopic {
+        topic: "t".into(),
+        topic_id: 0,
+        partitions: (0..).zip(offsets).map(of).collect(),
+    }];
     FetchRequest { topics, ..Default::default() }
 }

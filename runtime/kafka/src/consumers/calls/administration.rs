@@ -2,17 +2,16 @@
 //!
 //! Promise: a group that a request names twice is answered once, so a small request cannot ask for an endless response.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::BTreeSet;
 
 use polyraft::Response;
 use tokio::sync::oneshot::Receiver;
 use tokio::task::{consume_budget, yield_now};
 
-use super::{check_right, check_sight, code};
+use super::{Found, check_right, check_sight, code};
 use crate::consumers::commands::DeleteGroup;
-use crate::consumers::coordinator::{Coordinator, answer};
-use crate::consumers::coordinators::{Coordinators, checked_partition_of};
+use crate::consumers::coordinator::answer;
+use crate::consumers::coordinators::Coordinators;
 use crate::consumers::group::{Group, Phase};
 use crate::consumers::limits::PARTITIONS;
 use crate::protocol::ErrorCode;
@@ -29,11 +28,13 @@ use crate::security::{Caller, Resource, Right};
 const READ: i32 = 1 << 3;
 const DELETE: i32 = 1 << 6;
 const DESCRIBE: i32 = 1 << 8;
+/// The type of all groups: their members assign the partitions.
+const CLASSIC: &str = "classic";
+/// From this version on, DescribeGroups has an error for an unknown group.
+const WITH_NOT_FOUND: i16 = 6;
+const DEAD: &str = "Dead";
 /// Deletions that are queued together. Each removes up to a page of rows.
 const DELETIONS_AT_ONCE: usize = 128;
-
-/// The coordinators that one request has looked for, by partition. It waits only once for one that is loading.
-type Found = BTreeMap<u32, Result<Arc<Coordinator>, ErrorCode>>;
 
 impl Coordinators {
     /// The groups that this node coordinates. Clients ask every broker.
@@ -48,7 +49,10 @@ impl Coordinators {
             |phase: &Phase| filter.iter().any(|it| it.trim().eq_ignore_ascii_case(phase.name()));
         let phases: Vec<_> =
             Phase::ALL.into_iter().filter(|it| filter.is_empty() || is_named(it)).collect();
-        let mut response = ListGroupsResponse::default();
+        let (types, mut response) = (request.types_filter, ListGroupsResponse::default());
+        if !types.is_empty() && !types.iter().any(|it| it.trim().eq_ignore_ascii_case(CLASSIC)) {
+            return response;
+        }
         for index in 0..PARTITIONS {
             match self.list(caller, index, &phases).await {
                 Ok(groups) => response.groups.extend(groups),
@@ -60,11 +64,11 @@ impl Coordinators {
         response
     }
 
-    /// An unknown group has the state `Dead`, and no error.
+    /// An unknown group has the state `Dead`.
     pub async fn describe_groups(
         &self,
         caller: &Caller,
-        _version: i16,
+        version: i16,
         request: DescribeGroupsRequest,
     ) -> DescribeGroupsResponse {
         let (mut response, mut named) = (DescribeGroupsResponse::default(), BTreeSet::new());
@@ -72,6 +76,10 @@ impl Coordinators {
         for id in request.groups.iter().filter(|id| named.insert(*id)) {
             let refusal = |error_code| DescribedGroup { error_code, ..DescribedGroup::default() };
             let mut group = self.describe(caller, id, &mut found).await.unwrap_or_else(refusal);
+            if version >= WITH_NOT_FOUND && group.group_state == DEAD {
+                group.error_code = ErrorCode::GROUP_ID_NOT_FOUND;
+                group.error_message = Some(format!("Group {id} not found."));
+            }
             if request.include_authorized_operations && group.error_code == ErrorCode::NONE {
                 let bit = |right, bit| if caller.may(right, Resource::Group(id)) { bit } else { 0 };
                 group.authorized_operations =
@@ -121,6 +129,7 @@ impl Coordinators {
                 group_id: id.to_string(),
                 protocol_type: group.protocol_type().to_owned(),
                 group_state: group.phase().name().to_owned(),
+                group_type: CLASSIC.to_owned(),
             });
             Ok(listed.collect())
         })
@@ -133,7 +142,7 @@ impl Coordinators {
         found: &mut Found,
     ) -> Result<DescribedGroup, ErrorCode> {
         check_sight(caller, id)?;
-        let dead = || DescribedGroup { group_state: "Dead".into(), ..DescribedGroup::default() };
+        let dead = || DescribedGroup { group_state: DEAD.into(), ..DescribedGroup::default() };
         self.find_once(id, found)
             .await?
             .with(|table| Ok(table.group(id).map_or_else(dead, Group::describe)))
@@ -148,13 +157,5 @@ impl Coordinators {
         check_right(caller, Right::Admin, id)?;
         let how = DeleteGroup { unless_offsets: false };
         self.find_once(id, found).await?.with(|table| table.delete(id, how))
-    }
-
-    async fn find_once(&self, id: &str, found: &mut Found) -> Result<Arc<Coordinator>, ErrorCode> {
-        let index = checked_partition_of(id)?;
-        if let Some(outcome) = found.get(&index) {
-            return outcome.clone();
-        }
-        found.entry(index).or_insert(self.of_partition(index).await).clone()
     }
 }

@@ -6,7 +6,8 @@ use polyraft::Registry;
 use prost::Message;
 use tokio::task::consume_budget;
 
-use super::{check_right, code, has_partitions, partition_id, readable_topic};
+use super::{WITH_IDS, check_right, code, has_partitions, partition_id};
+use crate::cluster::TopicKey;
 use crate::consumers::commands::{Change, Commit, Committed, PartitionOffset, Partitions};
 use crate::consumers::coordinator::{answer, now};
 use crate::consumers::coordinators::Coordinators;
@@ -22,7 +23,7 @@ use crate::protocol::offset_delete::{
     OffsetDeleteRequest, OffsetDeleteResponse, OffsetDeleteResponsePartition,
     OffsetDeleteResponseTopic,
 };
-use crate::security::{Caller, Right};
+use crate::security::{Caller, Resource, Right};
 
 /// For each partition of a request, in its order: the partition, or why nothing is done for it.
 type Verdicts = Vec<Result<PartitionId, ErrorCode>>;
@@ -32,11 +33,12 @@ impl Coordinators {
     pub async fn offset_commit(
         &self,
         caller: &Caller,
-        _version: i16,
+        version: i16,
         request: OffsetCommitRequest,
     ) -> OffsetCommitResponse {
         let topics = request.topics.iter().map(|topic| {
-            (topic.name.as_str(), topic.partitions.iter().map(|it| it.partition_index).collect())
+            let key = TopicKey::of(version >= WITH_IDS, &topic.name, topic.topic_id);
+            (key, topic.partitions.iter().map(|it| it.partition_index).collect())
         });
         let topics: Vec<_> = topics.collect();
         let outcome = async {
@@ -55,13 +57,13 @@ impl Coordinators {
         let (verdicts, for_all) =
             outcome.await.map_or_else(|it| (Vec::new(), it), |it| (it, ErrorCode::NONE));
         let mut codes = verdicts.into_iter().map(code);
-        let topics = topics.into_iter().map(|(name, indexes)| {
-            let partitions =
-                indexes.into_iter().map(|partition_index| OffsetCommitResponsePartition {
-                    partition_index,
-                    error_code: codes.next().unwrap_or(for_all),
-                });
-            OffsetCommitResponseTopic { name: name.to_owned(), partitions: partitions.collect() }
+        let topics = request.topics.iter().map(|topic| {
+            let partitions = topic.partitions.iter().map(|it| OffsetCommitResponsePartition {
+                partition_index: it.partition_index,
+                error_code: codes.next().unwrap_or(for_all),
+            });
+            let (name, topic_id) = (topic.name.clone(), topic.topic_id);
+            OffsetCommitResponseTopic { name, topic_id, partitions: partitions.collect() }
         });
         OffsetCommitResponse { throttle_time_ms: 0, topics: topics.collect() }
     }
@@ -94,19 +96,20 @@ impl Coordinators {
     async fn judge(
         &self,
         caller: &Caller,
-        topics: &[(&str, Vec<i32>)],
+        topics: &[(TopicKey<'_>, Vec<i32>)],
     ) -> Result<Verdicts, ErrorCode> {
         let has_all = |registry: &Registry| {
-            topics.iter().all(|(name, indexes)| has_partitions(registry, name, indexes))
+            topics.iter().all(|(key, indexes)| has_partitions(registry, *key, indexes))
         };
         let (mut registry, mut verdicts) = (self.cluster.node.metadata(), Vec::new());
         if !has_all(&registry) {
-            registry = self.current_registry(has_all).await?;
+            registry = self.current_registry().await.get(has_all)?.clone();
         }
-        for (name, indexes) in topics {
-            let topic = readable_topic(caller, &registry, name);
+        for (key, indexes) in topics {
+            let topic =
+                key.find_if(&registry, |name| caller.may(Right::Read, Resource::Topic(name)));
             let judge = |index: &i32| {
-                partition_id(topic?, *index).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
+                partition_id(Some(topic?), *index).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
             };
             verdicts.extend(indexes.iter().map(judge));
             consume_budget().await;
@@ -150,7 +153,8 @@ impl Coordinators {
         topics: &[(&str, Vec<i32>)],
     ) -> Result<Verdicts, ErrorCode> {
         check_right(caller, Right::Admin, group)?;
-        let mut verdicts = self.judge(caller, topics).await?;
+        let keyed = topics.iter().map(|(name, indexes)| (TopicKey::Name(name), indexes.clone()));
+        let mut verdicts = self.judge(caller, &Vec::from_iter(keyed)).await?;
         if group.is_empty() {
             return Err(ErrorCode::INVALID_GROUP_ID);
         }

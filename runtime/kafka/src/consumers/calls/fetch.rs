@@ -1,97 +1,151 @@
-//! OffsetFetch.
-//!
-//! Promise: the answer has every commit that was acknowledged before the call. "No offset" makes a consumer reset its position,
-//! so it is never said from a stale copy of the registry. While the registry has a quorum, a topic that was made again never
-//! shows its predecessor's offsets. A stored offset appears once, however often it is asked for.
-
 use std::collections::{BTreeMap, BTreeSet};
 
-use polyraft::{Registry, TopicId};
+use polyraft::{Registry, Topic, TopicId};
+use tokio::sync::OnceCell;
 use tokio::task::consume_budget;
 
-use super::{check_sight, has_partitions, partition_id, topic};
+use super::{Current, Found, WITH_IDS, check_sight, code, has_partitions, partition_id};
+use crate::cluster::TopicKey;
 use crate::consumers::commands::{PartitionOffset, Partitions, Question};
 use crate::consumers::coordinator::Coordinator;
 use crate::consumers::coordinators::Coordinators;
 use crate::consumers::limits::PAGE_ROWS_MAX;
 use crate::consumers::rows::{Offset, PartitionId};
 use crate::protocol::ErrorCode;
-use crate::protocol::offset_fetch::{
-    OffsetFetchRequest, OffsetFetchRequestTopic, OffsetFetchResponse, OffsetFetchResponsePartition,
-    OffsetFetchResponseTopic,
-};
+use crate::protocol::offset_fetch::*;
 use crate::security::{Caller, Resource};
 
+/// From this version on, a request has a list of groups.
+const WITH_MANY_GROUPS: i16 = 8;
+
+type Topics = Vec<OffsetFetchResponseTopics>;
+
+/// One request. Its groups share one read of the registry.
+struct Fetch<'a> {
+    coordinators: &'a Coordinators,
+    caller: &'a Caller,
+    has_ids: bool,
+    found: Found,
+    current: OnceCell<Current>,
+}
+
 impl Coordinators {
-    /// The offsets of the named partitions, or all of the group's.
+    /// For each group, the offsets of the named partitions, or all.
     pub async fn offset_fetch(
         &self,
         caller: &Caller,
         version: i16,
         request: OffsetFetchRequest,
     ) -> OffsetFetchResponse {
-        let OffsetFetchRequest { group_id, topics, .. } = request;
-        let fetched = async {
-            check_sight(caller, &group_id)?;
-            let coordinator = self.of_group(&group_id).await?;
-            match &topics {
-                Some(topics) => self.fetch_named(caller, &coordinator, &group_id, topics).await,
-                None => self.fetch_all(caller, &coordinator, &group_id).await,
-            }
+        let (found, current, has_ids) = (Found::new(), OnceCell::new(), version >= WITH_IDS);
+        let mut fetch = Fetch { coordinators: self, caller, has_ids, found, current };
+        if version < WITH_MANY_GROUPS {
+            return fetch.only_group(request, version).await;
+        }
+        let (mut response, mut named) = (OffsetFetchResponse::default(), BTreeSet::new());
+        for asked in request.groups.iter().filter(|it| named.insert(&it.group_id)) {
+            let (topics, error_code) = match fetch.group(&asked.group_id, &asked.topics).await {
+                Ok(topics) => (topics, ErrorCode::NONE),
+                Err(error) => (Vec::new(), error),
+            };
+            let group_id = asked.group_id.clone();
+            response.groups.push(OffsetFetchResponseGroup { group_id, topics, error_code });
+            consume_budget().await;
+        }
+        response
+    }
+}
+
+impl Fetch<'_> {
+    /// In the layout of the early versions.
+    async fn only_group(
+        &mut self,
+        request: OffsetFetchRequest,
+        version: i16,
+    ) -> OffsetFetchResponse {
+        let newer = |OffsetFetchRequestTopic { name, partition_indexes }| {
+            OffsetFetchRequestTopics { name, topic_id: 0, partition_indexes }
         };
-        let (topics, error_code) = match fetched.await {
+        let asked = request.topics.map(|topics| Vec::from_iter(topics.into_iter().map(newer)));
+        let (topics, error_code) = match self.group(&request.group_id, &asked).await {
             Ok(topics) => (topics, ErrorCode::NONE),
             // Version 1 has no code for the whole response.
             Err(error) if version < 2 => {
-                (topics.iter().flatten().map(|it| refused(it, error)).collect(), error)
+                (asked.iter().flatten().map(|it| refused(it, error)).collect(), error)
             }
             Err(error) => (Vec::new(), error),
         };
-        OffsetFetchResponse { throttle_time_ms: 0, topics, error_code }
+        let partition = |it: OffsetFetchResponsePartitions| OffsetFetchResponsePartition {
+            partition_index: it.partition_index,
+            committed_offset: it.committed_offset,
+            committed_leader_epoch: it.committed_leader_epoch,
+            metadata: it.metadata,
+            error_code: it.error_code,
+        };
+        let topics = topics.into_iter().map(|it| OffsetFetchResponseTopic {
+            name: it.name,
+            partitions: it.partitions.into_iter().map(partition).collect(),
+        });
+        OffsetFetchResponse { topics: topics.collect(), error_code, ..Default::default() }
     }
 
-    async fn fetch_named(
-        &self,
-        caller: &Caller,
-        coordinator: &Coordinator,
+    async fn group(
+        &mut self,
         group: &str,
-        topics: &[OffsetFetchRequestTopic],
-    ) -> Result<Vec<OffsetFetchResponseTopic>, ErrorCode> {
-        let (seen, hidden): (Vec<_>, Vec<_>) =
-            topics.iter().partition(|it| caller.may_see(Resource::Topic(&it.name)));
-        let has_all = |registry: &Registry| {
-            seen.iter().all(|it| has_partitions(registry, &it.name, &it.partition_indexes))
-        };
-        let registry = self.current_registry(has_all).await?;
-        let mut offsets = read_named(coordinator, group, &registry, &seen).await?;
-        let mut answers = Vec::new();
-        for OffsetFetchRequestTopic { name, partition_indexes } in seen {
-            let topic = topic(&registry, name);
-            let partitions = partition_indexes.iter().filter_map(|&index| {
-                let offset = match partition_id(topic, index).and_then(|id| offsets.get_mut(&id)) {
-                    Some(offset) => Some(offset.take()?),
-                    None => None,
-                };
-                Some(fetched(index, offset, ErrorCode::NONE))
-            });
-            answers.push(OffsetFetchResponseTopic {
-                name: name.clone(),
-                partitions: partitions.collect(),
-            });
+        topics: &Option<Vec<OffsetFetchRequestTopics>>,
+    ) -> Result<Topics, ErrorCode> {
+        check_sight(self.caller, group)?;
+        let coordinator = self.coordinators.find_once(group, &mut self.found).await?;
+        let current = self.current.get_or_init(|| self.coordinators.current_registry()).await;
+        match topics {
+            Some(topics) => self.named((&coordinator, group), current, topics).await,
+            None => self.all((&coordinator, group), current).await,
+        }
+    }
+
+    fn may_see(&self, topic: &str) -> bool {
+        self.caller.may_see(Resource::Topic(topic))
+    }
+
+    async fn named(
+        &self,
+        (coordinator, group): (&Coordinator, &str),
+        current: &Current,
+        topics: &[OffsetFetchRequestTopics],
+    ) -> Result<Topics, ErrorCode> {
+        let (mut seen, mut hidden, mut ids, mut has_all) =
+            (Vec::new(), Vec::new(), BTreeSet::new(), true);
+        for asked in topics {
+            let key = TopicKey::of(self.has_ids, &asked.name, asked.topic_id);
+            let topic = key.find_if(&current.registry, |name| self.may_see(name));
+            has_all &= code(topic) == ErrorCode::TOPIC_AUTHORIZATION_FAILED
+                || has_partitions(&current.registry, key, &asked.partition_indexes);
+            match topic {
+                Ok(_) | Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => {
+                    seen.push((asked, topic.ok()))
+                }
+                Err(error) => hidden.push(refused(asked, error)),
+            }
+            ids.extend(
+                asked.partition_indexes.iter().filter_map(|it| partition_id(topic.ok(), *it)),
+            );
             consume_budget().await;
         }
-        answers.extend(
-            hidden.into_iter().map(|it| refused(it, ErrorCode::TOPIC_AUTHORIZATION_FAILED)),
-        );
+        current.get(|_| has_all)?;
+        let (mut offsets, mut answers) = (read_named(coordinator, group, ids).await?, Vec::new());
+        for (asked, topic) in seen {
+            answers.push(answer_named(asked, topic, &mut offsets));
+            consume_budget().await;
+        }
+        answers.append(&mut hidden);
         Ok(answers)
     }
 
-    async fn fetch_all(
+    async fn all(
         &self,
-        caller: &Caller,
-        coordinator: &Coordinator,
-        group: &str,
-    ) -> Result<Vec<OffsetFetchResponseTopic>, ErrorCode> {
+        (coordinator, group): (&Coordinator, &str),
+        current: &Current,
+    ) -> Result<Topics, ErrorCode> {
         let (mut by_topic, mut after) = (BTreeMap::<_, Vec<_>>::new(), None);
         loop {
             let page = coordinator.read(Question::AllOffsets(()).of(group, after)).await?;
@@ -105,30 +159,27 @@ impl Coordinators {
             }
         }
         let has_all = |it: &Registry| by_topic.keys().all(|id| it.topic_by_id(*id).is_some());
-        let registry = self.current_registry(has_all).await?;
+        let registry = current.get(has_all)?;
         let topics = by_topic.into_iter().filter_map(|(id, partitions)| {
             let name = registry.topic_by_id(id)?.name().to_owned();
-            caller
-                .may_see(Resource::Topic(&name))
-                .then_some(OffsetFetchResponseTopic { name, partitions })
+            self.may_see(&name).then_some(OffsetFetchResponseTopics {
+                name,
+                topic_id: id.get(),
+                partitions,
+            })
         });
         Ok(topics.collect())
     }
 }
 
-/// The stored offsets of these partitions, each to be taken once.
+/// Stored offsets, each to be taken once.
+type Untaken = BTreeMap<PartitionId, Option<Offset>>;
+
 async fn read_named(
     coordinator: &Coordinator,
     group: &str,
-    registry: &Registry,
-    topics: &[&OffsetFetchRequestTopic],
-) -> Result<BTreeMap<PartitionId, Option<Offset>>, ErrorCode> {
-    let mut ids = BTreeSet::new();
-    for OffsetFetchRequestTopic { name, partition_indexes } in topics {
-        let topic = topic(registry, name);
-        ids.extend(partition_indexes.iter().filter_map(|index| partition_id(topic, *index)));
-        consume_budget().await;
-    }
+    ids: BTreeSet<PartitionId>,
+) -> Result<Untaken, ErrorCode> {
     let mut offsets = BTreeMap::new();
     for ids in Vec::from_iter(ids).chunks(PAGE_ROWS_MAX) {
         let question = Question::Offsets(Partitions { partitions: ids.to_vec() });
@@ -138,19 +189,36 @@ async fn read_named(
     Ok(offsets)
 }
 
-fn refused(topic: &OffsetFetchRequestTopic, error: ErrorCode) -> OffsetFetchResponseTopic {
-    let partitions = topic.partition_indexes.iter().map(|index| fetched(*index, None, error));
-    OffsetFetchResponseTopic { name: topic.name.clone(), partitions: partitions.collect() }
+fn answer_named(
+    asked: &OffsetFetchRequestTopics,
+    topic: Option<&Topic>,
+    offsets: &mut Untaken,
+) -> OffsetFetchResponseTopics {
+    let partitions = asked.partition_indexes.iter().filter_map(|&index| {
+        let offset = match partition_id(topic, index).and_then(|id| offsets.get_mut(&id)) {
+            Some(offset) => Some(offset.take()?),
+            None => None,
+        };
+        Some(fetched(index, offset, ErrorCode::NONE))
+    });
+    let (name, topic_id) = (asked.name.clone(), asked.topic_id);
+    OffsetFetchResponseTopics { name, topic_id, partitions: partitions.collect() }
+}
+
+fn refused(asked: &OffsetFetchRequestTopics, error: ErrorCode) -> OffsetFetchResponseTopics {
+    let partitions = asked.partition_indexes.iter().map(|index| fetched(*index, None, error));
+    let (name, topic_id) = (asked.name.clone(), asked.topic_id);
+    OffsetFetchResponseTopics { name, topic_id, partitions: partitions.collect() }
 }
 
 fn fetched(
     partition_index: i32,
     offset: Option<Offset>,
     error_code: ErrorCode,
-) -> OffsetFetchResponsePartition {
+) -> OffsetFetchResponsePartitions {
     let offset =
         offset.unwrap_or_else(|| Offset { offset: -1, leader_epoch: -1, ..Offset::default() });
-    OffsetFetchResponsePartition {
+    OffsetFetchResponsePartitions {
         partition_index,
         committed_offset: offset.offset,
         committed_leader_epoch: offset.leader_epoch,

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyraft::Term;
+use polyraft::{Term, Topic};
+use tokio::task::consume_budget;
 use tokio::time::{Instant, sleep};
 
 use super::{check_right, check_sight, code};
-use crate::cluster::Broker;
+use crate::cluster::{Broker, Unavailable};
 use crate::consumers::coordinator::{Coordinator, answer, now};
 use crate::consumers::coordinators::{Coordinators, partition_of};
 use crate::consumers::group::{Identity, Join, member_id};
@@ -20,7 +21,9 @@ use crate::consumers::limits::{
 };
 use crate::consumers::rows::{Protocol, StoredMember};
 use crate::protocol::ErrorCode;
-use crate::protocol::find_coordinator::{FindCoordinatorRequest, FindCoordinatorResponse};
+use crate::protocol::find_coordinator::{
+    Coordinator as Named, FindCoordinatorRequest, FindCoordinatorResponse,
+};
 use crate::protocol::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 use crate::protocol::join_group::{JoinGroupRequest, JoinGroupResponse};
 use crate::protocol::leave_group::{
@@ -35,27 +38,50 @@ const TRANSACTION_KEY: i8 = 1;
 /// Longest that FindCoordinator waits for an election, and the time between two checks.
 const ELECTION_WAIT_MAX: Duration = Duration::from_secs(2);
 const ELECTION_POLL: Duration = Duration::from_millis(50);
+/// From this version on, it has a list of keys.
+const WITH_MANY_KEYS: i16 = 4;
+
+/// The internal topic, and until when its elections are waited for.
+struct Search {
+    topic: Result<Topic, Unavailable>,
+    end: Instant,
+}
 
 impl Coordinators {
-    /// Names the leader of the group's partition. The first call creates the internal topic.
+    /// Names the leader of each group's partition. The first call creates the internal topic.
     pub async fn find_coordinator(
         &self,
         caller: &Caller,
-        _version: i16,
+        version: i16,
         request: FindCoordinatorRequest,
     ) -> FindCoordinatorResponse {
-        let (error_code, error_message, node_id, host, port) =
-            match self.find(caller, &request).await {
+        let keys =
+            if version < WITH_MANY_KEYS { vec![request.key] } else { request.coordinator_keys };
+        let (mut search, mut coordinators) = (None, Vec::new());
+        for key in keys {
+            consume_budget().await;
+            let found = match check_key(caller, request.key_type, &key) {
+                Ok(()) => self.find(&key, &mut search).await,
+                Err(refusal) => Err(refusal),
+            };
+            let (error_code, error_message, node_id, host, port) = match found {
                 Ok(Broker { id, host, port, .. }) => (ErrorCode::NONE, None, id, host, port),
                 Err((error, message)) => (error, Some(message), -1, String::new(), -1),
             };
-        FindCoordinatorResponse {
-            throttle_time_ms: 0,
-            error_code,
-            error_message,
-            node_id,
-            host,
-            port,
+            coordinators.push(Named { key, node_id, host, port, error_code, error_message });
+        }
+        match coordinators.pop_if(|_| version < WITH_MANY_KEYS) {
+            Some(Named { error_code, error_message, node_id, host, port, .. }) => {
+                FindCoordinatorResponse {
+                    error_code,
+                    error_message,
+                    node_id,
+                    host,
+                    port,
+                    ..Default::default()
+                }
+            }
+            None => FindCoordinatorResponse { coordinators, ..Default::default() },
         }
     }
 
@@ -157,23 +183,34 @@ impl Coordinators {
         response
     }
 
+    /// The groups of one request share a `search`, and so its waits.
     async fn find(
         &self,
-        caller: &Caller,
-        request: &FindCoordinatorRequest,
+        group: &str,
+        search: &mut Option<Search>,
     ) -> Result<Broker, (ErrorCode, String)> {
-        check_key(caller, request)?;
         let unavailable = |why| (ErrorCode::COORDINATOR_NOT_AVAILABLE, why);
-        self.cluster.ready().await.map_err(|it| unavailable(it.0))?;
-        let topic = self.cluster.groups_topic().await.map_err(|it| unavailable(it.0))?;
-        let (index, end) = (partition_of(&request.key), Instant::now() + ELECTION_WAIT_MAX);
-        while Instant::now() < end {
-            let leader =
-                self.cluster.node.partition(&topic, index).and_then(|it| self.cluster.leader(&it));
-            if let Some(broker) = leader.and_then(|(node, _)| self.cluster.broker(node)) {
-                return Ok(broker);
+        let Search { topic, end } = match search {
+            Some(search) => search,
+            None => {
+                let topic = async {
+                    self.cluster.ready().await?;
+                    self.cluster.groups_topic().await
+                };
+                search
+                    .insert(Search { topic: topic.await, end: Instant::now() + ELECTION_WAIT_MAX })
             }
-            sleep(ELECTION_POLL).await;
+        };
+        let (topic, index) =
+            (topic.as_ref().map_err(|it| unavailable(it.0.clone()))?, partition_of(group));
+        loop {
+            let leader =
+                self.cluster.node.partition(topic, index).and_then(|it| self.cluster.leader(&it));
+            match leader.and_then(|(node, _)| self.cluster.broker(node)) {
+                Some(broker) => return Ok(broker),
+                None if Instant::now() < *end => sleep(ELECTION_POLL).await,
+                None => break,
+            }
         }
         let name = topic.name();
         Err(unavailable(format!(
@@ -226,10 +263,9 @@ impl Coordinators {
     }
 }
 
-fn check_key(caller: &Caller, request: &FindCoordinatorRequest) -> Result<(), (ErrorCode, String)> {
-    let (FindCoordinatorRequest { key, key_type }, bytes) = (request, request.key.len());
-    let sight = code(check_sight(caller, key));
-    Err(match *key_type {
+fn check_key(caller: &Caller, key_type: i8, key: &str) -> Result<(), (ErrorCode, String)> {
+    let (sight, bytes) = (code(check_sight(caller, key)), key.len());
+    Err(match key_type {
         GROUP_KEY if sight != ErrorCode::NONE => {
             (sight, "the user has no grant on this group".into())
         }

@@ -44,7 +44,13 @@ fn a_group_that_never_got_a_member_leaves_nothing() {
 fn limits_refuse_new_groups_and_serve_the_existing_ones() {
     let mut table = Table::default();
     assert_eq!(commit(&mut table, "0", 0, true), Some(ErrorCode::COORDINATOR_NOT_AVAILABLE));
-    assert!((0..GROUPS_MAX).all(|n| commit(&mut table, &n.to_string(), 0, false).is_none()));
+    let mut is_added = |number: &usize| {
+        let is_added = commit(&mut table, &number.to_string(), 0, false).is_none();
+        table.take_writes();
+        assert_eq!(table.is_crowded(), table.bytes >= 6 << 20);
+        is_added
+    };
+    assert!((20_000..30_000).contains(&(0..).take_while(|it| is_added(it)).count()));
     assert_eq!(commit(&mut table, "new", 0, false), Some(ErrorCode::GROUP_MAX_SIZE_REACHED));
     assert_eq!(commit(&mut table, "0", 0, true), None);
     table.delete("0", DeleteGroup::default()).unwrap();

@@ -7,6 +7,7 @@ api! {
         DescribeClusterRequest {
             include_cluster_authorized_operations: bool,
             endpoint_type: i8 [1..] = 1,
+            include_fenced_brokers: bool [2..],
         }
     }
 
@@ -26,6 +27,7 @@ api! {
             host: String,
             port: i32,
             rack: Option<String>,
+            is_fenced: bool [2..],
         }
     }
 }
@@ -46,12 +48,15 @@ api! {
     response {
         DescribeLogDirsResponse {
             throttle_time_ms: i32,
+            error_code: ErrorCode [3..],
             results: Vec<DescribeLogDirsResult>,
         }
         DescribeLogDirsResult {
             error_code: ErrorCode,
             log_dir: String,
             topics: Vec<DescribeLogDirsTopic>,
+            total_bytes: i64 [4..] = -1,
+            usable_bytes: i64 [4..] = -1,
         }
         DescribeLogDirsTopic {
             name: String,
@@ -105,6 +110,7 @@ api! {
     request {
         AlterPartitionReassignmentsRequest {
             timeout_ms: i32 = 60_000,
+            allow_replication_factor_change: bool [1..] = true,
             topics: Vec<ReassignableTopic>,
         }
         ReassignableTopic {
@@ -120,6 +126,7 @@ api! {
     response {
         AlterPartitionReassignmentsResponse {
             throttle_time_ms: i32,
+            allow_replication_factor_change: bool [1..] = true,
             error_code: ErrorCode,
             error_message: Option<String> = empty(),
             responses: Vec<ReassignableTopicResponse>,

@@ -16,6 +16,19 @@ api! {
             error_code: ErrorCode,
             api_keys: Vec<ApiVersion>,
             throttle_time_ms: i32 [1..],
+            supported_features: Vec<SupportedFeatureKey> [3..] as tag 0,
+            finalized_features_epoch: i64 [3..] as tag 1 = -1,
+            finalized_features: Vec<FinalizedFeatureKey> [3..] as tag 2,
+        }
+        SupportedFeatureKey {
+            name: String,
+            min_version: i16,
+            max_version: i16,
+        }
+        FinalizedFeatureKey {
+            name: String,
+            max_version_level: i16,
+            min_version_level: i16,
         }
         ApiVersion {
             api_key: i16,
@@ -50,6 +63,7 @@ api! {
             controller_id: i32 [1..] = -1,
             topics: Vec<MetadataResponseTopic>,
             cluster_authorized_operations: i32 [8..=10] = i32::MIN,
+            error_code: ErrorCode [13..],
         }
         MetadataResponseBroker {
             node_id: i32,

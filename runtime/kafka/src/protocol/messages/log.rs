@@ -25,6 +25,7 @@ api! {
         ProduceResponse {
             responses: Vec<TopicProduceResponse>,
             throttle_time_ms: i32 [1..],
+            node_endpoints: Vec<NodeEndpoint> [10..] as tag 0,
         }
         TopicProduceResponse {
             name: String,
@@ -38,10 +39,21 @@ api! {
             log_start_offset: i64 [5..] = -1,
             record_errors: Vec<BatchIndexAndErrorMessage> [8..],
             error_message: Option<String> [8..],
+            current_leader: LeaderIdAndEpoch [10..] as tag 0,
         }
         BatchIndexAndErrorMessage {
             batch_index: i32,
             batch_index_error_message: Option<String>,
+        }
+        LeaderIdAndEpoch {
+            leader_id: i32 = -1,
+            leader_epoch: i32 = -1,
+        }
+        NodeEndpoint {
+            node_id: i32,
+            host: String,
+            port: i32,
+            rack: Option<String>,
         }
     }
 }
@@ -73,7 +85,7 @@ api! {
 
     request {
         FetchRequest {
-            replica_id: i32 = -1,
+            replica_id: i32 [..=14] = -1,
             max_wait_ms: i32,
             min_bytes: i32,
             max_bytes: i32 = i32::MAX,
@@ -85,7 +97,8 @@ api! {
             rack_id: String [11..],
         }
         FetchTopic {
-            topic: String,
+            topic: String [..=12],
+            topic_id: u128 [13..],
             partitions: Vec<FetchPartition>,
         }
         FetchPartition {
@@ -97,7 +110,8 @@ api! {
             partition_max_bytes: i32,
         }
         ForgottenTopic {
-            topic: String,
+            topic: String [..=12],
+            topic_id: u128 [13..],
             partitions: Vec<i32>,
         }
     }
@@ -108,9 +122,11 @@ api! {
             error_code: ErrorCode [7..],
             session_id: i32 [7..],
             responses: Vec<FetchableTopicResponse>,
+            node_endpoints: Vec<NodeEndpoint> [16..] as tag 0,
         }
         FetchableTopicResponse {
-            topic: String,
+            topic: String [..=12],
+            topic_id: u128 [13..],
             partitions: Vec<PartitionData>,
         }
         PartitionData {
@@ -119,6 +135,7 @@ api! {
             high_watermark: i64,
             last_stable_offset: i64 = -1,
             log_start_offset: i64 [5..] = -1,
+            current_leader: LeaderIdAndEpoch [12..] as tag 1,
             aborted_transactions: Option<Vec<AbortedTransaction>> = empty(),
             preferred_read_replica: i32 [11..] = -1,
             records: Option<Bytes> = empty(),
@@ -126,6 +143,16 @@ api! {
         AbortedTransaction {
             producer_id: i64,
             first_offset: i64,
+        }
+        LeaderIdAndEpoch {
+            leader_id: i32 = -1,
+            leader_epoch: i32 = -1,
+        }
+        NodeEndpoint {
+            node_id: i32,
+            host: String,
+            port: i32,
+            rack: Option<String>,
         }
     }
 }
@@ -138,6 +165,7 @@ api! {
             replica_id: i32,
             isolation_level: i8 [2..],
             topics: Vec<ListOffsetsTopic>,
+            timeout_ms: i32 [10..],
         }
         ListOffsetsTopic {
             name: String,

@@ -5,19 +5,29 @@ api! {
 
     request {
         FindCoordinatorRequest {
-            key: String,
+            key: String [..=3],
             key_type: i8 [1..],
+            coordinator_keys: Vec<String> [4..],
         }
     }
 
     response {
         FindCoordinatorResponse {
             throttle_time_ms: i32 [1..],
-            error_code: ErrorCode,
-            error_message: Option<String> [1..] = empty(),
+            error_code: ErrorCode [..=3],
+            error_message: Option<String> [1..=3] = empty(),
+            node_id: i32 [..=3],
+            host: String [..=3],
+            port: i32 [..=3],
+            coordinators: Vec<Coordinator> [4..],
+        }
+        Coordinator {
+            key: String,
             node_id: i32,
             host: String,
             port: i32,
+            error_code: ErrorCode,
+            error_message: Option<String> = empty(),
         }
     }
 }
@@ -148,6 +158,7 @@ api! {
     request {
         ListGroupsRequest {
             states_filter: Vec<String> [4..],
+            types_filter: Vec<String> [5..],
         }
     }
 
@@ -161,6 +172,7 @@ api! {
             group_id: String,
             protocol_type: String,
             group_state: String [4..],
+            group_type: String [5..],
         }
     }
 }
@@ -182,6 +194,7 @@ api! {
         }
         DescribedGroup {
             error_code: ErrorCode,
+            error_message: Option<String> [6..],
             group_id: String,
             group_state: String,
             protocol_type: String,

@@ -13,7 +13,8 @@ api! {
             topics: Vec<OffsetCommitRequestTopic>,
         }
         OffsetCommitRequestTopic {
-            name: String,
+            name: String [..=9],
+            topic_id: u128 [10..],
             partitions: Vec<OffsetCommitRequestPartition>,
         }
         OffsetCommitRequestPartition {
@@ -30,7 +31,8 @@ api! {
             topics: Vec<OffsetCommitResponseTopic>,
         }
         OffsetCommitResponseTopic {
-            name: String,
+            name: String [..=9],
+            topic_id: u128 [10..],
             partitions: Vec<OffsetCommitResponsePartition>,
         }
         OffsetCommitResponsePartition {
@@ -41,13 +43,26 @@ api! {
 }
 
 api! {
+    /// Up to version 7 a request has one group, and from then on a list.
     offset_fetch: OffsetFetch
 
     request {
         OffsetFetchRequest {
-            group_id: String,
-            topics: Option<Vec<OffsetFetchRequestTopic>> {null from 2} = empty(),
+            group_id: String [..=7],
+            topics: Option<Vec<OffsetFetchRequestTopic>> [..=7] {null from 2} = empty(),
+            groups: Vec<OffsetFetchRequestGroup> [8..],
             require_stable: bool [7..],
+        }
+        OffsetFetchRequestGroup {
+            group_id: String,
+            member_id: Option<String> [9..],
+            member_epoch: i32 [9..] = -1,
+            topics: Option<Vec<OffsetFetchRequestTopics>> = empty(),
+        }
+        OffsetFetchRequestTopics {
+            name: String [..=9],
+            topic_id: u128 [10..],
+            partition_indexes: Vec<i32>,
         }
         OffsetFetchRequestTopic {
             name: String,
@@ -58,8 +73,26 @@ api! {
     response {
         OffsetFetchResponse {
             throttle_time_ms: i32 [3..],
-            topics: Vec<OffsetFetchResponseTopic>,
-            error_code: ErrorCode [2..],
+            topics: Vec<OffsetFetchResponseTopic> [..=7],
+            error_code: ErrorCode [2..=7],
+            groups: Vec<OffsetFetchResponseGroup> [8..],
+        }
+        OffsetFetchResponseGroup {
+            group_id: String,
+            topics: Vec<OffsetFetchResponseTopics>,
+            error_code: ErrorCode,
+        }
+        OffsetFetchResponseTopics {
+            name: String [..=9],
+            topic_id: u128 [10..],
+            partitions: Vec<OffsetFetchResponsePartitions>,
+        }
+        OffsetFetchResponsePartitions {
+            partition_index: i32,
+            committed_offset: i64,
+            committed_leader_epoch: i32 = -1,
+            metadata: Option<String> = empty(),
+            error_code: ErrorCode,
         }
         OffsetFetchResponseTopic {
             name: String,

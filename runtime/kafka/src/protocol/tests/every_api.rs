@@ -114,6 +114,10 @@ where
     Ours: Request<Response: Sample + Debug + PartialEq> + Sample + Debug + PartialEq,
     Theirs: kafka_protocol::protocol::Request<Response: Debug> + Debug,
 {
+    // The check `same` compares the few later ones with a real broker.
+    if version > Theirs::VERSIONS.max {
+        return;
+    }
     let case = format!("{:?} {version}, round {round}", Ours::KEY);
     let request = Ours::sample(&mut Sampler::new(version, round));
     let body = request_body(Ours::KEY, version, encode_request(&request, version, 7, "client"));

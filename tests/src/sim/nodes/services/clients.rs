@@ -37,6 +37,7 @@ pub struct Client {
 }
 
 pub struct Clients {
+    pub seed: u64,
     nodes: u64,
     /// One way, between a client and a node.
     pub latency: Duration,
@@ -51,6 +52,7 @@ impl Clients {
     pub fn new(run: Run, nodes: u64) -> Rc<Self> {
         let mut dice = Dice::new(!run.seed);
         Rc::new(Self {
+            seed: run.seed,
             nodes,
             latency: Duration::from_millis(dice.pick(&[1, 5, 15])),
             dice: RefCell::new(dice),

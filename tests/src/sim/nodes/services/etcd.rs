@@ -194,7 +194,7 @@ impl Simulated for Etcd {
         }
     }
 
-    async fn check(&mut self) {
+    async fn check(&mut self, _: &mut World) {
         for node in self.shared.clients.nodes() {
             while counter::read(&self.shared, node).await.is_err() {
                 sleep(REQUEST_TIMEOUT).await;

@@ -36,6 +36,8 @@ pub const TOPIC: &str = "t";
 const PARTITIONS: i32 = 2;
 /// One with idempotence and one without, for each partition.
 const PRODUCERS: u8 = 2 * PARTITIONS as u8;
+/// In some seeds, larger commands go through the log in parts. Every batch is larger.
+const WHOLE_COMMAND_BYTES: usize = 80;
 const USER: &str = "app";
 const REMOVED_USER: &str = "former";
 
@@ -96,7 +98,10 @@ impl Simulated for Kafka {
     }
 
     fn machines(&mut self) -> Arc<ServiceMachines> {
-        self.machines = Machines::default();
+        self.machines = match self.shared.clients.seed % 4 {
+            3 => Machines::with_long_commands(WHOLE_COMMAND_BYTES),
+            _ => Machines::default(),
+        };
         let machines = self.machines.clone();
         Arc::new(move |group| machines.of(group))
     }
@@ -174,7 +179,7 @@ impl Simulated for Kafka {
         });
     }
 
-    async fn check(&mut self) {
+    async fn check(&mut self, _: &mut World) {
         for partition in 0..PARTITIONS {
             let mut link = Link::new(self.shared.clone(), USER, NodeId::new(1));
             let mut log = Vec::new();

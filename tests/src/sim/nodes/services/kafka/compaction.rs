@@ -1,12 +1,15 @@
 //! A compacted topic: one writer, and readers that read it from its start again and again.
 //!
+//! Between the short faults, one node's segments are damaged and a backup is taken. In the end that is restored, and written to.
 //! Only what clients fetch is judged, since a wrong cleaner damages all replicas alike.
 
+mod disasters;
 mod history;
 
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use kafka_protocol::records::{
@@ -16,6 +19,7 @@ use polyraft::{GroupId, NodeId, TopicSpec};
 use polyraft_kafka::PARTITION_KIND;
 use tokio::time::{Instant, sleep};
 
+use self::disasters::Disasters;
 use self::history::{History, TOMBSTONES_KEPT};
 use super::link::Link;
 use super::records::fetch_bytes;
@@ -28,7 +32,10 @@ use crate::sim::nodes::world::World;
 
 /// No wrong clock is ahead by as much.
 const YEAR_MS: u64 = 365 * 86_400_000;
+const WRITER: Client = Client { role: "writer", number: 0, home: None, writes: true };
 const READERS: u8 = 2;
+/// How long the writer goes on after the restore.
+const RESUMED_FOR: Duration = Duration::from_secs(8);
 /// So low that a segment takes several commands, and faults meet passes.
 const CLEANER_BYTES_PER_SECOND: u64 = 8 << 10;
 /// A map of 60 keys, which is often full, or a large one.
@@ -42,6 +49,7 @@ pub struct Compaction {
     kafka: Kafka,
     began: Instant,
     history: Rc<RefCell<History>>,
+    disasters: Disasters,
 }
 
 impl Simulated for Compaction {
@@ -50,10 +58,16 @@ impl Simulated for Compaction {
     fn new(clients: Rc<Clients>) -> Self {
         let (memory_bytes, lag_s) =
             (CLEANER_MEMORY_BYTES[clients.below(2) as usize], 8 * clients.below(3));
+        let disasters = Disasters::new(clients.any_node());
         let mut kafka = Kafka::with_users(clients, false);
         kafka.settings.cleaner_bytes_per_second = CLEANER_BYTES_PER_SECOND;
         kafka.settings.cleaner_memory_bytes = Some(memory_bytes);
-        Self { kafka, began: Instant::now(), history: Rc::new(RefCell::new(History::new(lag_s))) }
+        Self {
+            kafka,
+            began: Instant::now(),
+            history: Rc::new(RefCell::new(History::new(lag_s))),
+            disasters,
+        }
     }
 
     fn machines(&mut self) -> Arc<ServiceMachines> {
@@ -82,10 +96,12 @@ impl Simulated for Compaction {
             .setting("max.compaction.lag.ms", "25000")
             .setting("delete.retention.ms", TOMBSTONES_KEPT.as_millis().to_string());
         let topic = api.create_topic(spec).await.expect("every node runs");
-        let client = |role, number, writes| Client { role, number, home: None, writes };
-        let writer = client("writer", 0, true);
-        shared.clients.spawn(writer, write(shared.clone(), writer, self.history.clone()));
-        for client in (0..READERS).map(|number| client("reader", number, false)) {
+        let clients = shared.clients.clone();
+        let writing = write(shared.clone(), self.history.clone(), move || clients.is_ending());
+        shared.clients.spawn(WRITER, writing);
+        for client in
+            (0..READERS).map(|number| Client { role: "reader", number, home: None, writes: false })
+        {
             let mut reader = Reader::new(shared, &self.history);
             shared.clients.spawn(client, async move {
                 while !reader.shared.clients.is_ending() {
@@ -97,10 +113,35 @@ impl Simulated for Compaction {
         Vec::from_iter(registry.partition(&topic, 0))
     }
 
+    async fn disturb(&mut self, world: &mut World) {
+        let (acknowledged, _) = self.history.borrow().last_acknowledged();
+        self.disasters.back_up_at_times(world, acknowledged).await;
+        self.disasters.damage_segment(world);
+    }
+
     fn on_lasting_fault(&mut self, _: NodeId, _: NodeId) {}
 
+    async fn check(&mut self, world: &mut World) {
+        self.await_compacted().await;
+        let Some(saved_end) = self.disasters.restore(world).await else { return };
+        let shared = &self.kafka.shared;
+        let mut link = Link::new(shared.clone(), USER, shared.clients.any_node());
+        let end = loop {
+            match fetch_bytes(&mut link, (0, saved_end), 1).await {
+                Some((_, end)) if end >= saved_end => break end,
+                _ => sleep(RETRY_PAUSE).await,
+            }
+        };
+        self.history.borrow_mut().restored(end);
+        let until = Instant::now() + RESUMED_FOR;
+        write(shared.clone(), self.history.clone(), || Instant::now() >= until).await;
+        self.await_compacted().await;
+    }
+}
+
+impl Compaction {
     /// In the end the log has the last value of each key, and nothing else, unless its time is a month ahead.
-    async fn check(&mut self) {
+    async fn await_compacted(&self) {
         let mut reader = Reader::new(&self.kafka.shared, &self.history);
         let trusts_clocks = self.history.borrow().trusts_clocks;
         while reader.read_all(None).await != self.history.borrow().live_offsets() && trusts_clocks {
@@ -113,7 +154,7 @@ impl Simulated for Compaction {
 }
 
 /// One batch at a time, with idempotence: so the log has them once and in order. The last ones delete keys.
-async fn write(shared: Rc<Shared>, client: Client, history: Rc<RefCell<History>>) {
+async fn write(shared: Rc<Shared>, history: Rc<RefCell<History>>, is_ending: impl Fn() -> bool) {
     let (mut link, clients) =
         (Link::new(shared.clone(), USER, shared.clients.any_node()), &shared.clients);
     let id = loop {
@@ -122,9 +163,9 @@ async fn write(shared: Rc<Shared>, client: Client, history: Rc<RefCell<History>>
             None => sleep(RETRY_PAUSE).await,
         }
     };
-    let mut is_last = false;
+    let (began_at, mut is_last) = (history.borrow().end(), false);
     while !is_last {
-        is_last = clients.is_ending();
+        is_last = is_ending();
         let first = history.borrow().end();
         let add = |offset: i64| {
             // Most writes are of a few recent keys, so old segments lose only single records.
@@ -136,7 +177,8 @@ async fn write(shared: Rc<Shared>, client: Client, history: Rc<RefCell<History>>
             };
             let is_tombstone = is_last || clients.below(4) == 0;
             history.borrow_mut().sent(key, is_tombstone);
-            record(id, offset, key, is_tombstone)
+            let sequence = (offset - began_at) as i32;
+            records::Record { sequence, ..record(id, offset, key, is_tombstone) }
         };
         let (records, mut batch) =
             (Vec::from_iter((first..=first + clients.below(4) as i64).map(add)), BytesMut::new());
@@ -144,11 +186,14 @@ async fn write(shared: Rc<Shared>, client: Client, history: Rc<RefCell<History>>
         RecordBatchEncoder::encode(&mut batch, &records, &options).expect("it is valid");
         batch[..8].fill(0);
         let batch = batch.freeze();
-        while produce(&mut link, batch.clone(), first).await.is_none() {
-            sleep(RETRY_PAUSE).await;
-        }
-        history.borrow_mut().acknowledged();
-        clients.step(client, || format!("{} at {first}", records.len()));
+        let base_offset = loop {
+            match produce(&mut link, batch.clone(), first).await {
+                Some(base_offset) => break base_offset,
+                None => sleep(RETRY_PAUSE).await,
+            }
+        };
+        history.borrow_mut().acknowledged(base_offset);
+        clients.step(WRITER, || format!("{} at {first}", records.len()));
         clients.pause_up_to(400).await;
     }
 }
@@ -164,7 +209,7 @@ fn record(producer_id: i64, offset: i64, key: u64, is_tombstone: bool) -> record
         producer_epoch: 0,
         timestamp_type: TimestampType::Creation,
         offset,
-        sequence: offset as i32,
+        sequence: 0,
         timestamp: 1,
         key: Some(key.to_string().into()),
         value: (!is_tombstone).then(|| offset.to_string().into()),
@@ -172,7 +217,7 @@ fn record(producer_id: i64, offset: i64, key: u64, is_tombstone: bool) -> record
     }
 }
 
-async fn produce(link: &mut Link, batch: Bytes, offset: i64) -> Option<()> {
+async fn produce(link: &mut Link, batch: Bytes, offset: i64) -> Option<i64> {
     link.find_leader(0).await?;
     let answer = link.call(producer::VERSION, &producer::request(0, batch)).await?;
     let answer = &answer.responses[0].partition_responses[0];
@@ -181,8 +226,7 @@ async fn produce(link: &mut Link, batch: Bytes, offset: i64) -> Option<()> {
         link.is_routed = false;
         return None;
     }
-    assert_eq!(answer.base_offset, offset, "a batch is lost or doubled");
-    Some(())
+    Some(answer.base_offset)
 }
 
 struct Reader {
@@ -205,11 +249,13 @@ impl Reader {
         while position < end {
             let (known_end, as_of) = self.history.borrow().last_acknowledged();
             let bytes_max = 1 << (8 + clients.below(7));
-            let Some((data, log_end)) = fetch_bytes(&mut self.link, (0, position), bytes_max).await
+            let offset = self.history.borrow().with_jump(position);
+            let Some((data, log_end)) = fetch_bytes(&mut self.link, (0, offset), bytes_max).await
             else {
                 sleep(RETRY_PAUSE).await;
                 continue;
             };
+            let log_end = self.history.borrow().without_jump(log_end);
             empty_fetches =
                 if data.is_empty() && position < log_end { empty_fetches + 1 } else { 0 };
             assert!(empty_fetches < EMPTY_FETCHES_MAX, "a reader stays at {position} of {log_end}");
@@ -236,8 +282,10 @@ impl Reader {
         let mut history = self.history.borrow_mut();
         while data.has_remaining() {
             let end = (&data[..]).get_i64() + i64::from((&data[LAST_DELTA_AT..]).get_i32()) + 1;
+            let end = history.without_jump(end);
             assert!(end > position, "a batch that ends at {end} follows {position}");
-            let batch = RecordBatchDecoder::decode(&mut data).expect("a valid batch");
+            let mut batch = RecordBatchDecoder::decode(&mut data).expect("a valid batch");
+            batch.records.iter_mut().for_each(|it| it.offset = history.without_jump(it.offset));
             let asked = position;
             for fetched in batch.records.into_iter().filter(|it| it.offset >= asked) {
                 assert!(fetched.offset >= position, "offsets fall at {position}");

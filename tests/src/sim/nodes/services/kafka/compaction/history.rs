@@ -1,4 +1,6 @@
 //! What was written to a compacted topic, when readers have seen or missed each record, and which of that is allowed.
+//!
+//! Its offsets have no gap. After a restore, the log's own are [translated](History::without_jump).
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -19,6 +21,8 @@ pub struct History {
     /// By offset.
     records: Vec<Written>,
     acknowledged: usize,
+    /// The offsets that the log has left out after a restore.
+    jump: Range<i64>,
 }
 
 struct Written {
@@ -37,6 +41,7 @@ impl History {
             trusts_clocks: true,
             records: Vec::new(),
             acknowledged: 0,
+            jump: i64::MAX..i64::MAX,
         }
     }
 
@@ -49,9 +54,33 @@ impl History {
         self.records.push(Written { key, is_tombstone, sent, last_seen, first_missed });
     }
 
-    /// All that was sent is.
-    pub fn acknowledged(&mut self) {
+    /// All that was sent is, and the first record of the last batch has got `base_offset`.
+    pub fn acknowledged(&mut self, base_offset: i64) {
+        let first = self.acknowledged as i64;
+        if first == self.jump.start {
+            self.jump.end = base_offset;
+        }
+        assert!(
+            base_offset >= first && self.without_jump(base_offset) == first,
+            "a batch is lost or doubled"
+        );
         self.acknowledged = self.records.len();
+    }
+
+    /// The log ends at `end` again, and may have records that were gone.
+    pub fn restored(&mut self, end: i64) {
+        self.records.truncate(end as usize);
+        self.records.iter_mut().for_each(|it| (it.last_seen, it.first_missed) = (None, None));
+        (self.acknowledged, self.jump) = (end as usize, end..i64::MAX);
+    }
+
+    pub fn without_jump(&self, offset: i64) -> i64 {
+        offset.min(self.jump.start) + (offset - self.jump.end).max(0)
+    }
+
+    /// The lowest offset of the log that stands for this one.
+    pub fn with_jump(&self, offset: i64) -> i64 {
+        if offset <= self.jump.start { offset } else { offset - self.jump.start + self.jump.end }
     }
 
     /// The offset after the last acknowledged record, and when that was sent.

@@ -1,0 +1,59 @@
+//! Batches that are larger than a command of the runtime.
+
+use super::*;
+use crate::records::testing::{Codec, keyed_batch};
+
+const TEN_MIB: usize = 10 << 20;
+
+fn large(spec: TopicSpec) -> TopicSpec {
+    spec.setting("max.message.bytes", "104857600")
+}
+
+impl Client {
+    async fn first_batch(&mut self, offset: i64) -> Bytes {
+        let answer = self.call(&fetch(&[offset], 1)).await.responses.remove(0).partitions.remove(0);
+        answer.records.unwrap_or_default()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_batches_of_two_connections_arrive_whole_on_every_replica() {
+    let brokers = Brokers::start(3, false, large).await;
+    let (mut one, mut other) = (brokers.lead(1, 0).await, brokers.connect(1).await);
+    let batches = [1, 2].map(|byte| record(&vec![byte; TEN_MIB]));
+    let offsets =
+        tokio::join!(one.produce(-1, batches[0].clone()), other.produce(-1, batches[1].clone()));
+    assert_eq!(
+        one.produce(-1, record(&vec![0; 16 << 20])).await,
+        Err(ErrorCode::MESSAGE_TOO_LARGE)
+    );
+    let mut client = brokers.lead(2, 0).await;
+    for (offset, batch) in [offsets.0, offsets.1].into_iter().zip(batches) {
+        assert!(client.first_batch(offset.unwrap()).await[16..] == batch[16..]);
+    }
+}
+
+#[tokio::test]
+async fn a_large_batch_is_fetched_only_with_memory_for_it() {
+    let brokers = Brokers::start(1, false, large).await;
+    let mut client = brokers.lead(1, 0).await;
+    client.produce(1, record(&vec![1; TEN_MIB])).await.unwrap();
+    let all = brokers.logs[0].take_fetch_memory();
+    assert_eq!(client.fetch(0, 1).await, Ok(vec![]));
+    drop(all);
+    assert_eq!(client.fetch(0, 1).await, Ok(vec![0]));
+}
+
+#[tokio::test]
+async fn a_large_record_survives_compaction() {
+    let compacted =
+        |it| large(it).setting("cleanup.policy", "compact").setting("max.compaction.lag.ms", "500");
+    let brokers = Brokers::start(1, false, compacted).await;
+    let (mut client, value) = (brokers.lead(1, 0).await, vec![3; TEN_MIB]);
+    for (key, value) in [(b"a", &b"old"[..]), (b"b", &value), (b"a", b"new")] {
+        client.produce(1, keyed_batch(Codec::None, &[(1, Some(key), Some(value))])).await.unwrap();
+    }
+    until(async || client.fetch(0, 1).await.ok().filter(|it| *it == [1])).await;
+    let written = keyed_batch(Codec::None, &[(1, Some(b"b"), Some(&value))]);
+    assert!(client.first_batch(0).await[16..] == written[16..]);
+}
