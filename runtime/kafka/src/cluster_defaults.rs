@@ -84,6 +84,16 @@ pub fn holder(registry: &Registry) -> Option<&Topic> {
     registry.topic(CLUSTER_TOPIC).filter(|topic| topic.kind() == CLUSTER_KIND)
 }
 
+/// The settings that `topic` would have from the defaults in `registry`, or from the server's own.
+pub fn inherited_settings(registry: &Registry, topic: &Topic) -> BTreeMap<String, String> {
+    let defaults = ClusterDefaults::of(registry);
+    let inherited = |(of_broker, name): &(&str, &str)| {
+        let value = defaults.get(of_broker).unwrap_or(Setting::named(name).ok()?.default);
+        (!topic.config().settings.contains_key(*name)).then(|| (name.to_string(), value.to_owned()))
+    };
+    OF_TOPICS.iter().filter_map(inherited).collect()
+}
+
 /// Of all that can be set.
 pub fn names() -> impl Iterator<Item = &'static str> {
     OF_TOPICS.iter().map(|(name, _)| *name).chain([PARTITIONS.name, REPLICAS.name])

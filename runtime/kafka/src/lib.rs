@@ -36,6 +36,7 @@ mod topic_settings;
 mod user_routes;
 
 pub use cluster::{GROUPS_KIND, PARTITION_KIND};
+pub use cluster_defaults::inherited_settings;
 pub use service::{KafkaPort, services};
 pub use settings::{KafkaSettings, SettingsError};
 pub use topic_settings::{RETENTION_HOLD_SETTING, WITH_COMPACTION};

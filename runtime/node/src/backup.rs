@@ -101,9 +101,15 @@ pub struct RestoreOptions {
     /// By kind, the cluster version that has last changed its state. If the backup's cluster had that version, this one needs it too:
     /// an earlier release would misread the state.
     pub state_versions: BTreeMap<String, u32>,
+    /// By kind, the settings that a topic inherits from its cluster. A topic that is restored without its whole cluster gets those as its own which it
+    /// would not inherit here. Otherwise a shorter default could delete its data.
+    pub inherited: BTreeMap<String, InheritedSettings>,
     /// Is told how far it is.
     pub progress: ProgressHook,
 }
+
+/// Returns the settings that a topic has from a registry, and not of its own. That registry need not have the topic.
+pub type InheritedSettings = fn(&crate::Registry, &crate::Topic) -> BTreeMap<String, String>;
 
 /// How far a backup or a restore is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

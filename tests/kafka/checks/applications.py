@@ -79,16 +79,17 @@ def count_words(
         last = {key.decode(): number(value) for key, value in read(cluster, topics[1])}
         equal(last, dict(sent))
 
-    with running(command, home):
-        send()
-        eventually(check_counts)
-        kill_each_node(cluster, send)
-        eventually(check_counts)
+    def count() -> None:
+        with running(command, home):
+            send()
+            eventually(check_counts)
+            kill_each_node(cluster, send)
+            eventually(check_counts)
+
+    count()
     compact(cluster)
     shutil.rmtree(home)
-    with running(command, home):
-        kill_each_node(cluster, send)
-        eventually(check_counts)
+    count()
 
 
 def connect(rig: Rig) -> None:

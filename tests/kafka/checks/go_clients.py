@@ -15,8 +15,8 @@ STILL_KAFKA = {
     "log.initial.task.delay.ms": 86_400_000,
     "log.index.size.max.bytes": 65536,
 }
-# Patterns for franz-go's tests of features that are refused.
-REFUSED_TESTS = ["^TestTxn"]
+# Patterns for franz-go's tests of features that are refused: transactions, and reading `__consumer_offsets` as a topic.
+REFUSED_TESTS = ["^TestTxn", "^TestConsumeRegex$"]
 
 
 def franz_go(rig: Rig) -> str:
@@ -31,7 +31,7 @@ def franz_go_suite(rig: Rig) -> str:
     flags = ["-test.v", "-test.parallel=4", f"-test.skip={'|'.join(REFUSED_TESTS)}", f"-test.run={'|'.join(rig.only_steps)}"]
     source = run(["go", "list", "-f", "{{.Dir}}", f"{module}/pkg/kgo"], cwd=GO).strip()
     code, output, errors = attempt([program, *flags], seconds=STEP_S, cwd=source, env=environment)
-    quiet = [line for line in output.splitlines() if not re.match(r" *(=== |--- (PASS|SKIP))", line)]
+    quiet = [line for line in output.splitlines() if not re.match(r" *(=== |--- (PASS|SKIP)|.*: deleting )", line)]
     require(code == 0 and not rig.node_faults(), "\n".join(["", *quiet[-200:], errors[-3000:], *rig.node_faults()]))
     passed, skipped = (len(re.findall(f"^--- {verdict}", output, re.MULTILINE)) for verdict in ("PASS", "SKIP"))
     return f"{run(['go', 'list', '-m', module], cwd=GO).strip()}: {passed} pass, and {skipped} skip themselves"

@@ -17,7 +17,7 @@ REASSIGN = "org.apache.kafka.tools.reassign.ReassignPartitionsCommand"
 
 
 def check(rig: Rig) -> str:
-    steps = [topics, configs, console, groups, offsets, reassignment, performance, cluster, refusals]
+    steps = [topics, configs, defaults, console, groups, offsets, reassignment, performance, cluster, refusals]
     return f"Kafka {kafka_version()}: {rig.run_steps(rig.brokers(), steps)}"
 
 
@@ -111,6 +111,21 @@ def configs(brokers: Brokers) -> None:
     contains(tool(brokers, CONFIGS, "--describe --entity-type brokers --entity-name 1 --all"), "num.partitions=1")
 
 
+def defaults(brokers: Brokers) -> None:
+    """The cluster's count for an earlier topic, and for a new one."""
+    earlier, entity = create(brokers), "--entity-type brokers --entity-default"
+    wanted = {"log.retention.ms": "-1", "message.max.bytes": "500", "num.partitions": "4", "default.replication.factor": "2"}
+    tool(brokers, CONFIGS, f"--alter {entity} --add-config", ",".join(map("=".join, wanted.items())))
+    try:
+        eventually(lambda: contains(tool(brokers, CONFIGS, f"--describe {entity}"), *map("=".join, wanted.items())))
+        contains(tool(brokers, CONFIGS, f"--describe --topic {earlier} --all"), " retention.ms=-1 ")
+        _, _, errors = attempt(command(brokers, "ConsoleProducer", f"--topic {earlier}"), "x" * 1000 + "\n")
+        contains(errors, "RecordTooLargeException")
+        equal([len(replicas) for _, replicas, _ in partitions(brokers, create(brokers))], [2] * 4)
+    finally:
+        tool(brokers, CONFIGS, f"--alter {entity} --delete-config", ",".join(wanted))
+
+
 def console(brokers: Brokers) -> None:
     """As in Kafka's quick start. The producer creates the topic."""
     topic, lines = unique("tools"), values(200)
@@ -130,7 +145,7 @@ def groups(brokers: Brokers) -> None:
         equal(rows, [(topic, str(offset), "100", str(100 - offset))])
 
     equal(tool(brokers, CONSUMER, f"{consume} --max-messages 60").split(), lines[:60])
-    contains(tool(brokers, GROUPS, "--list"), f"{group}\n")
+    contains(tool(brokers, GROUPS, "--list --type classic"), f"{group} ", "Classic")
     has_lag(60)
     tool(brokers, GROUPS, f"--reset-offsets --group {group} --topic {topic} --to-offset 25 --execute")
     has_lag(25)
@@ -214,7 +229,9 @@ def performance(brokers: Brokers) -> None:
 
 
 def cluster(brokers: Brokers) -> None:
-    """kafka-cluster and kafka-broker-api-versions."""
+    """kafka-cluster, kafka-features and kafka-broker-api-versions."""
+    features = run(java_tool("FeatureCommand", ["--bootstrap-server", brokers.bootstrap, "describe"]))
+    require(re.search(r"metadata.version.*FinalizedVersionLevel: 4\.3", features), f"the features are:\n{features}")
     require(re.search(r"Cluster ID: \S+", tool(brokers, "ClusterTool", "cluster-id")), "there is no cluster id")
     versions = run(command(brokers, "BrokerApiVersionsCommand", ""))
     contains(versions, "Produce(0): 0 to", *(f"(id: {broker} rack: r{broker}" for broker in brokers.ids))

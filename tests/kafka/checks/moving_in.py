@@ -24,16 +24,17 @@ YEAR_MS = 365 * 86_400_000
 # The scripts of Kafka's distribution that the page uses.
 SCRIPTS = {
     "connect-mirror-maker.sh": "org.apache.kafka.connect.mirror.MirrorMaker",
+    "kafka-configs.sh": "kafka.admin.ConfigCommand",
     "kafka-console-consumer.sh": "org.apache.kafka.tools.consumer.ConsoleConsumer",
     "kafka-consumer-groups.sh": "org.apache.kafka.tools.consumer.group.ConsumerGroupCommand",
     "kafka-get-offsets.sh": "GetOffsetShell",
 }
-# `archive` has its endless retention from the old brokers' default.
+# `archive` has its endless retention from the old broker's file.
 OLD_BROKER = {"log.retention.ms": -1, "log.cleaner.backoff.ms": 200, "group.initial.rebalance.delay.ms": 0}
 TOPICS: dict[str, dict[str, str]] = {
     "archive": {},
     "table": {"cleanup.policy": "compact", "segment.ms": "100", "min.cleanable.dirty.ratio": "0.01"},
-    "packed": {"compression.type": "lz4", "unclean.leader.election.enable": "true", "retention.ms": "86400000"},
+    "packed": {"compression.type": "lz4", "compression.lz4.level": "3", "retention.ms": "86400000"},
     "large": {"max.message.bytes": str(11 * MIB)},
 }
 PARTITIONS = 2
@@ -44,7 +45,7 @@ Record = tuple[int, int, bytes, bytes | None, Any]
 def check(rig: Rig) -> str:
     old, cluster = rig.kafka(1, OLD_BROKER).bootstrap, rig.polyraft(3, auto_create_topics=False)
     new, steps = cluster.bootstrap, re.findall(r"^```sh\n(.*?)^```", PAGE.read_text(), re.DOTALL | re.MULTILINE)
-    configure, start, list_behind, show_groups, stop = steps
+    set_defaults, configure, start, list_behind, show_groups, stop = steps
     environment = {**os.environ, "OLD": old, "NEW": new, "PATH": f"{install_scripts(rig.folder)}:{os.environ['PATH']}"}
 
     def follow(step: str) -> str:
@@ -52,6 +53,7 @@ def check(rig: Rig) -> str:
 
     fill(old)
     consume(old, "behind", 300)
+    follow(set_defaults)
     follow(configure)
     follow(start)
     mirror = int((rig.folder / "mirror.pid").read_text())
@@ -179,4 +181,4 @@ def last_values(records: list[Record]) -> dict[bytes, bytes | None]:
 def settings_of(bootstrap: str, topic: str) -> Mapping[str, str]:
     admin = AdminClient({"bootstrap.servers": bootstrap, "log_level": 0})
     (described,) = admin.describe_configs([ConfigResource("topic", topic)]).values()
-    return {name: described.result(WAIT_S)[name].value for name in ("cleanup.policy", "retention.ms", "max.message.bytes")}
+    return {name: described.result(WAIT_S)[name].value for name in ("cleanup.policy", "retention.ms", *TOPICS[topic])}

@@ -51,9 +51,13 @@ pub async fn restore(
     let (catalogue, present) = transfer::catalogue(cluster).await?;
     let left_out = history::left_out_partitions(&backup.manifest, &registry);
     let groups = select(&backup, &left_out, &catalogue.cluster, &options)?;
-    let restorations = described(&groups, &registry, &options)?;
-    check_version(cluster, &backup.manifest, &restorations, &options).await?;
     let present = codec::decode_registry(&present).unwrap_or_default();
+    let mut restorations = described(&groups, &registry, &options)?;
+    if !options.groups.is_empty() || !backup.manifest.is_of_all_groups {
+        let keep = |it| keeping_inherited(it, (&registry, &present), &options);
+        restorations = restorations.into_iter().map(keep).collect();
+    }
+    check_version(cluster, &backup.manifest, &restorations, &options).await?;
     let may_be_repetition = match options.replace {
         true => !options.anew,
         false => has_notes(&present),
@@ -100,6 +104,22 @@ pub async fn restore(
     }
     let Filled { restored, replaced, skipped, copying, faulted, .. } = filled;
     Ok(Restored { backup, restored, replaced, skipped, copying, faulted, warnings, has_settings })
+}
+
+/// See [`RestoreOptions::inherited`]. A topic that exists keeps its configuration.
+fn keeping_inherited(
+    restoration: Restoration,
+    (saved, present): (&Registry, &Registry),
+    options: &RestoreOptions,
+) -> Restoration {
+    let topic = restoration.topic().filter(|it| present.topic_by_id(it.id()).is_none());
+    let Some((topic, inherited)) = topic.zip(options.inherited.get(restoration.kind())) else {
+        return restoration;
+    };
+    let (mut kept, here) = (inherited(saved, topic), inherited(present, topic));
+    kept.retain(|name, value| here.get(name) != Some(value));
+    kept.extend(options.settings.get(topic.kind()).cloned().unwrap_or_default());
+    restoration.with_settings(kept)
 }
 
 /// See [`RestoreOptions::state_versions`].

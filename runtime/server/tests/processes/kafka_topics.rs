@@ -21,3 +21,24 @@ async fn slips_with_topics_and_restores_are_refused_or_named() {
     cluster.succeeds(1, &format!("{restore} --replace --yes"), "retention waits");
     cluster.fails(1, "topic delete __kafka_cluster --yes", "--accept-data-loss");
 }
+
+/// Goal: no topic loses its endless retention with the cluster's default that gave it.
+#[test]
+fn the_clusters_defaults_follow_a_restored_topic_and_keep_their_holder() {
+    let (mut old, mut other, mut new) = (Cluster::new(), Cluster::new(), Cluster::new());
+    let backups = old.path("backups").display().to_string();
+    for cluster in [&mut old, &mut other, &mut new] {
+        cluster.start(1, &[1]);
+    }
+    old.succeeds(1, "kafka user set ada", "");
+    old.succeeds(1, "topic create t --voters 1 --kind kafka", "");
+    old.fails(1, "topic alter __kafka_cluster --set log.retention.ms=never", "must be");
+    old.succeeds(1, "topic alter __kafka_cluster --set log.retention.ms=-1", "");
+    old.fails(1, "topic delete __kafka_cluster --accept-data-loss", "defaults log.retention.ms");
+    old.succeeds(1, &format!("cluster backup {backups}"), "");
+
+    other.succeeds(1, &format!("cluster restore {backups} --group t"), "");
+    other.succeeds(1, "topic describe t --json", r#""retention.ms": "-1""#);
+    new.succeeds(1, &format!("cluster restore {backups}"), "");
+    new.succeeds(1, "topic describe __kafka_cluster --json", r#""log.retention.ms": "-1""#);
+}

@@ -7,7 +7,7 @@ use clap::Args;
 use polyraft::backup::{self, BackupError, RestoreOptions, Restored};
 use polyraft::{MaintenanceError, PartitionName};
 use polyraft_etcd::mvcc::import::Snapshot;
-use polyraft_kafka::{PARTITION_KIND, RETENTION_HOLD_SETTING, WITH_COMPACTION};
+use polyraft_kafka::{PARTITION_KIND, RETENTION_HOLD_SETTING, WITH_COMPACTION, inherited_settings};
 use polyraft_service::cluster::keyspace_name;
 use polyraft_service::kinds::KEYSPACE;
 
@@ -145,6 +145,7 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), CommandError> {
     let hold = [(RETENTION_HOLD_SETTING.to_owned(), held_until_ms.to_string())];
     options.settings.insert(PARTITION_KIND.to_owned(), hold.into());
     options.state_versions.insert(PARTITION_KIND.to_owned(), WITH_COMPACTION);
+    options.inherited.insert(PARTITION_KIND.to_owned(), inherited_settings);
     options.dry_run = dry_run;
     (options.groups, options.rename) = (groups, rename);
     options.kinds_renamed = Some(vec![KEYSPACE.to_owned()]);
