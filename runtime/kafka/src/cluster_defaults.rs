@@ -27,8 +27,10 @@ pub const REPLICAS: Setting = Setting {
 };
 
 /// A broker's name, and that of the topics' setting. These count for every topic that has no value of its own.
-pub const OF_TOPICS: [(&str, &str); 8] = [
+pub const OF_TOPICS: [(&str, &str); 10] = [
     ("compression.type", "compression.type"),
+    ("log.message.timestamp.after.max.ms", "message.timestamp.after.max.ms"),
+    ("log.message.timestamp.before.max.ms", "message.timestamp.before.max.ms"),
     ("log.message.timestamp.type", "message.timestamp.type"),
     ("log.retention.bytes", "retention.bytes"),
     ("log.retention.ms", "retention.ms"),
@@ -84,16 +86,6 @@ pub fn holder(registry: &Registry) -> Option<&Topic> {
     registry.topic(CLUSTER_TOPIC).filter(|topic| topic.kind() == CLUSTER_KIND)
 }
 
-/// The settings that `topic` would have from the defaults in `registry`, or from the server's own.
-pub fn inherited_settings(registry: &Registry, topic: &Topic) -> BTreeMap<String, String> {
-    let defaults = ClusterDefaults::of(registry);
-    let inherited = |(of_broker, name): &(&str, &str)| {
-        let value = defaults.get(of_broker).unwrap_or(Setting::named(name).ok()?.default);
-        (!topic.config().settings.contains_key(*name)).then(|| (name.to_string(), value.to_owned()))
-    };
-    OF_TOPICS.iter().filter_map(inherited).collect()
-}
-
 /// Of all that can be set.
 pub fn names() -> impl Iterator<Item = &'static str> {
     OF_TOPICS.iter().map(|(name, _)| *name).chain([PARTITIONS.name, REPLICAS.name])
@@ -111,15 +103,21 @@ pub fn named(name: &str) -> Option<Setting> {
 ///
 /// # Errors
 /// The rule that it breaks.
-pub fn check(name: &str, value: &str, cluster_version: u32) -> Result<(), String> {
+pub fn check(name: &str, value: &str, registry: &Registry) -> Result<(), String> {
     let unknown = || {
         let known = Vec::from_iter(names()).join(", ");
         format!("{} cannot be set for the cluster; these can: {known}", quoted(name))
     };
     named(name).ok_or_else(unknown)?.check(value)?;
-    match cluster_version {
+    let nodes = registry.nodes().values().filter(|node| node.is_member()).count();
+    if name == REPLICAS.name && value.trim().parse().is_ok_and(|it: usize| it > nodes) {
+        return Err(format!(
+            "{name}={value}: that needs as many nodes, and the cluster has {nodes}"
+        ));
+    }
+    match registry.version() {
         WITH_COMPACTION.. => Ok(()),
-        _ => Err(format!(
+        cluster_version => Err(format!(
             "{name}: defaults for the cluster need cluster version {WITH_COMPACTION}; it has {cluster_version}"
         )),
     }

@@ -26,6 +26,7 @@ mod metrics;
 mod partition;
 mod protocol;
 mod records;
+mod restored_defaults;
 mod retention;
 pub mod security;
 mod service;
@@ -35,8 +36,8 @@ pub mod simulation;
 mod topic_settings;
 mod user_routes;
 
-pub use cluster::{GROUPS_KIND, PARTITION_KIND};
-pub use cluster_defaults::inherited_settings;
+pub use cluster::{CLUSTER_KIND, GROUPS_KIND, PARTITION_KIND};
+pub use restored_defaults::restored_settings;
 pub use service::{KafkaPort, services};
 pub use settings::{KafkaSettings, SettingsError};
 pub use topic_settings::{RETENTION_HOLD_SETTING, WITH_COMPACTION};

@@ -166,9 +166,7 @@ fn rule_of_cluster_topic(registry: &Registry, action: TopicAction<'_>) -> Result
     match action {
         TopicAction::Alter(config) if config.settings.contains_key(FIRST_SETTING) => {
             let mut defaults = config.settings.iter().filter(|(name, _)| *name != FIRST_SETTING);
-            defaults.try_for_each(|(name, value)| {
-                cluster_defaults::check(name, value, registry.version())
-            })
+            defaults.try_for_each(|(name, value)| cluster_defaults::check(name, value, registry))
         }
         TopicAction::ForceDelete => ClusterDefaults::of(registry).check_none(),
         _ => rule_of_internal_topic(registry, action),

@@ -42,6 +42,7 @@ pub use taking::take;
 
 use crate::MaintenanceError;
 use crate::node::Node;
+use crate::{Registry, Topic, TopicId};
 
 /// The partitions of a topic with this key in its [settings](crate::TopicConfig::settings) are copied before all other groups
 /// if a backup cannot have one moment. Its value does not matter. Use it for groups that refer to positions in others.
@@ -101,15 +102,15 @@ pub struct RestoreOptions {
     /// By kind, the cluster version that has last changed its state. If the backup's cluster had that version, this one needs it too:
     /// an earlier release would misread the state.
     pub state_versions: BTreeMap<String, u32>,
-    /// By kind, the settings that a topic inherits from its cluster. A topic that is restored without its whole cluster gets those as its own which it
-    /// would not inherit here. Otherwise a shorter default could delete its data.
-    pub inherited: BTreeMap<String, InheritedSettings>,
+    /// More of those settings, for a service whose topics inherit some from their cluster.
+    pub topic_settings: Option<TopicSettingsHook>,
     /// Is told how far it is.
     pub progress: ProgressHook,
 }
 
-/// Returns the settings that a topic has from a registry, and not of its own. That registry need not have the topic.
-pub type InheritedSettings = fn(&crate::Registry, &crate::Topic) -> BTreeMap<String, String>;
+/// Gets the backup's registry, the cluster's, and the topics as they are to be restored. Returns settings for some of those.
+pub type TopicSettingsHook =
+    fn(&Registry, &Registry, &[&Topic]) -> BTreeMap<TopicId, BTreeMap<String, String>>;
 
 /// How far a backup or a restore is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

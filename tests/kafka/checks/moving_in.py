@@ -30,7 +30,7 @@ SCRIPTS = {
     "kafka-get-offsets.sh": "GetOffsetShell",
 }
 # `archive` has its endless retention from the old broker's file.
-OLD_BROKER = {"log.retention.ms": -1, "log.cleaner.backoff.ms": 200, "group.initial.rebalance.delay.ms": 0}
+OLD_BROKER = {"log.retention.ms": -1, "log.message.timestamp.after.max.ms": 2 * YEAR_MS, "log.cleaner.backoff.ms": 200, "group.initial.rebalance.delay.ms": 0}
 TOPICS: dict[str, dict[str, str]] = {
     "archive": {},
     "table": {"cleanup.policy": "compact", "segment.ms": "100", "min.cleanable.dirty.ratio": "0.01"},
@@ -52,7 +52,8 @@ def check(rig: Rig) -> str:
         return run(["bash", "-euc", step], cwd=rig.folder, env=environment)
 
     fill(old)
-    consume(old, "behind", 300)
+    consume(old, "behind", 300, "earliest")
+    commit_first(old, "far-behind")
     follow(set_defaults)
     follow(configure)
     follow(start)
@@ -62,7 +63,7 @@ def check(rig: Rig) -> str:
     cluster.nodes[0].kill()
     write(old, "archive", 500)
     cluster.start()
-    consume(old, "current", len(read(old, "archive")))
+    consume(old, "current", len(read(old, "archive")), "earliest")
 
     eventually(lambda: equal(follow(list_behind), ""))
     lags = r"^current +archive +\d+ +\d+ +\d+ +(\d+)"
@@ -78,8 +79,9 @@ def check(rig: Rig) -> str:
         equal(settings_of(new, topic), settings_of(old, topic))
     write(new, "archive", 10, prefix=b"moved")
     equal({record[3] for record in consume(new, "current")}, {b"moved-%d" % number for number in range(10)})
-    unread, resumed = consume(old, "behind"), consume(new, "behind")
-    require(unread and all(record in resumed for record in unread), "a group that was behind has skipped records")
+    for group in ("far-behind", "behind"):
+        unread, resumed = consume(old, group), consume(new, group)
+        require(unread and all(record in resumed for record in unread), f"the group {group} has skipped records")
     again = len(resumed) - len(unread) - 10
     return f"{sum(map(len, copied.values()))} records; a group at the end goes on there, and one {len(unread)} behind reads {again} again"
 
@@ -125,6 +127,7 @@ def fill(old: str) -> None:
     for created in admin.create_topics([NewTopic(name, PARTITIONS, config=it) for name, it in TOPICS.items()]).values():
         created.result(WAIT_S)
     write(old, "archive", 1000, age_ms=3 * YEAR_MS)
+    write(old, "packed", 1, b"future", age_ms=-YEAR_MS)
     for codec in ("none", "gzip", "snappy", "lz4", "zstd"):
         write(old, "packed", 200, codec.encode(), codec=codec)
     # It fits its topic only while it is compressed.
@@ -140,8 +143,8 @@ def fill(old: str) -> None:
     eventually(is_compacted)
 
 
-def consumer(bootstrap: str, group: str) -> Any:
-    settings = {"enable.partition.eof": True, "enable.auto.commit": False, "auto.offset.reset": "earliest", "log_level": 0}
+def consumer(bootstrap: str, group: str, reset: str = "latest") -> Any:
+    settings = {"enable.partition.eof": True, "enable.auto.commit": False, "auto.offset.reset": reset, "log_level": 0}
     return contextlib.closing(Consumer({"bootstrap.servers": bootstrap, "group.id": group, **settings}))
 
 
@@ -159,18 +162,24 @@ def poll(client: Any, partitions: int, count_max: int | None = None) -> list[Rec
 
 
 def read(bootstrap: str, topic: str) -> list[Record]:
-    with consumer(bootstrap, "check") as client:
+    with consumer(bootstrap, "check", "earliest") as client:
         partitions = client.list_topics(topic, WAIT_S).topics[topic].partitions
         client.assign([TopicPartition(topic, index, 0) for index in partitions])
         return sorted(poll(client, len(partitions)), key=lambda record: record[0])
 
 
-def consume(bootstrap: str, group: str, count_max: int | None = None) -> list[Record]:
-    """Reads `archive` from the group's offsets on, and commits."""
+def commit_first(bootstrap: str, group: str) -> None:
     with consumer(bootstrap, group) as client:
+        client.commit(offsets=[TopicPartition("archive", index, 1) for index in range(PARTITIONS)], asynchronous=False)
+
+
+def consume(bootstrap: str, group: str, count_max: int | None = None, reset: str = "latest") -> list[Record]:
+    """Reads `archive` from the group's offsets on, and commits."""
+    with consumer(bootstrap, group, reset) as client:
         client.subscribe(["archive"])
         records = poll(client, PARTITIONS, count_max)
-        client.commit(asynchronous=False)
+        if records:
+            client.commit(asynchronous=False)
         return records
 
 

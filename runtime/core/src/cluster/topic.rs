@@ -26,6 +26,8 @@ pub const BATCH_PARTITIONS_MAX: usize = 10_000;
 pub const KEY_PARTITIONS_SETTING: &str = "polyraft.key.partitions";
 
 const PREFIX: &str = "__t/";
+/// Marks an id that has a time.
+const DATED: u32 = 0xDA7E_D1D5;
 
 /// A topic's random id. It prints as 32 hexadecimal digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -40,6 +42,21 @@ impl TopicId {
     /// The raw value.
     pub const fn get(self) -> u128 {
         self.0
+    }
+
+    /// With `time_s` in the place of its lower half, which stays as random as the upper one.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn dated(self, time_s: u32) -> Self {
+        let upper = self.0 >> 64;
+        Self(upper << 64 | upper ^ ((DATED as u128) << 32 | time_s as u128))
+    }
+
+    /// When the topic was created, in seconds since the Unix epoch. `None` for one from before cluster version 15, or with an id
+    /// that a restore has changed. It is the same on all replicas.
+    pub const fn created_s(self) -> Option<u32> {
+        let date = (self.0 >> 64) as u64 ^ self.0 as u64;
+        if (date >> 32) as u32 == DATED { Some(date as u32) } else { None }
     }
 }
 

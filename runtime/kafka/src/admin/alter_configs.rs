@@ -10,8 +10,8 @@ use tokio::task::coop::consume_budget;
 
 use super::describe_configs::{self, BROKER, TOPIC};
 use super::failure::{self, Failure};
+use super::names;
 use super::registry_calls::{RegistryCalls, TopicChange};
-use super::{names, replicas};
 use crate::cluster::Cluster;
 use crate::cluster_defaults;
 use crate::protocol::ErrorCode;
@@ -239,11 +239,7 @@ fn apply_default(
         DELETE => {}
         _ if THROTTLES.contains(&name.as_str()) => check_of_broker(change)?,
         SET => {
-            cluster_defaults::check(name, value, registry.version())
-                .map_err(Failure::invalid_request)?;
-            if name == cluster_defaults::REPLICAS.name {
-                replicas::check_factor(registry, value.parse().unwrap_or_default())?;
-            }
+            cluster_defaults::check(name, value, registry).map_err(Failure::invalid_request)?;
             config.settings.insert(name.clone(), value.to_owned());
         }
         _ => {

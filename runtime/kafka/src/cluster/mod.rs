@@ -25,7 +25,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use polyraft::{
-    GroupHandle, Impairment, Node, NodeId, Registry, Response, Role, Term, with_causes,
+    GroupHandle, Impairment, Node, NodeId, PartitionName, Registry, Response, Role, Term, TopicId,
+    with_causes,
 };
 use tokio::sync::{Mutex, watch};
 
@@ -104,11 +105,19 @@ pub struct Cluster {
     producer_ids: Mutex<Range<u64>>,
 }
 
-/// The leader epoch of a term. A restore sets terms to the clock's milliseconds, which 31 bits cannot hold: from then on an epoch
-/// stands for 4,096 terms. It never falls, and each restore raises it.
-pub fn leader_epoch(term: Term) -> i32 {
+/// The leader epoch of a term of a topic's partition. It never falls.
+///
+/// It counts from the second of the topic's creation. Clients ignore an epoch below one that they know, also after a topic was
+/// made again. A restore sets terms to the clock's milliseconds, which 31 bits cannot hold: from then on an epoch stands for 4,096
+/// terms, and each restore raises it.
+pub fn leader_epoch(topic: TopicId, term: Term) -> i32 {
     const EXACT: u64 = 1 << 30;
-    let epoch = if term.get() < EXACT { term.get() } else { EXACT + (term.get() >> 12) };
+    const YEAR_2026_S: u32 = 1_767_225_600;
+    let first = u64::from(topic.created_s().map_or(0, |it| it.saturating_sub(YEAR_2026_S)));
+    let epoch = match term.get() {
+        term @ ..EXACT => (first.min(EXACT - (1 << 24)) + term).min(EXACT),
+        term => EXACT + (term >> 12),
+    };
     i32::try_from(epoch).unwrap_or(i32::MAX)
 }
 
@@ -143,7 +152,10 @@ impl Cluster {
     /// The brokers that this node or one of its peers reaches, by id. A node that is cut off from most names all, or its clients
     /// would forget the others.
     pub fn brokers(&self) -> Vec<Broker> {
-        let (mut nodes, members) = (self.live_nodes(), self.members());
+        let (mut nodes, mut members) = (self.live_nodes(), self.members());
+        // Those that a recovery has given up are known to be gone.
+        let registry = self.node.metadata();
+        members.retain(|node| registry.nodes().get(node).is_some_and(|it| it.data != 0));
         if 2 * nodes.len() <= members.len() {
             nodes.extend(members);
         }
@@ -217,17 +229,18 @@ impl Cluster {
         linked.map(|link| link.peer).chain(ends).chain([self.node.id()]).collect()
     }
 
-    /// A group's leader, and its leader epoch.
+    /// A partition's leader, and its leader epoch.
     pub fn leader(&self, group: &GroupHandle) -> Option<(NodeId, i32)> {
         let (status, reported) = (group.status(), group.leadership());
+        let topic = PartitionName::parse(&status.name)?.topic;
         let is_newest = reported.as_ref().is_none_or(|led| led.term <= status.term);
         if group.is_here() && status.role == Role::Leader && is_newest {
-            return Some((self.node.id(), leader_epoch(status.term)));
+            return Some((self.node.id(), leader_epoch(topic, status.term)));
         }
         let reported = reported.map(|led| (led.leader, led.term));
         let (leader, term) =
             reported.or_else(|| self.node.fitness().leader_by_detour(group.id()))?;
-        Some((leader, leader_epoch(term)))
+        Some((leader, leader_epoch(topic, term)))
     }
 
     /// Partitions of a topic that is created without a number.
@@ -336,10 +349,22 @@ mod tests {
 
     #[test]
     fn epochs_fit_after_a_restore_and_rise_with_each() {
-        let epoch = |term| leader_epoch(Term::new(term));
+        let epoch = |term| leader_epoch(TopicId::new(1), Term::new(term));
         let (first_ms, year_2100_ms) = (1_800_000_000_000, 4_100_000_000_000);
         assert_eq!(epoch(7), 7);
         assert!(epoch(1 << 29) < epoch(first_ms) && epoch(first_ms) < epoch(first_ms + 5_000));
         assert!(epoch(year_2100_ms) < i32::MAX);
+    }
+
+    #[test]
+    fn a_topic_that_is_made_again_goes_on_above_the_epochs_of_the_old_one() {
+        let epoch = |created_s, term| {
+            leader_epoch(TopicId::new(77 << 64).dated(created_s), Term::new(term))
+        };
+        assert!(epoch(1_800_000_000, 50) < epoch(1_800_000_060, 1));
+        assert!(
+            epoch(u32::MAX, 1) < epoch(u32::MAX, 2)
+                && epoch(u32::MAX, 1 << 29) < epoch(u32::MAX, 1 << 40)
+        );
     }
 }

@@ -210,7 +210,7 @@ impl Pass<'_> {
     async fn read(&mut self, place: Place, offset: i64) -> Result<Bytes, Stopped> {
         let rate = self.cluster.settings.cleaner_bytes_per_second;
         let bytes_max = CHUNK_BYTES_MAX.min(rate / CHUNKS_PER_SECOND) as usize;
-        let data = self.partition.read(place, offset, bytes_max, true).await?;
+        let data = self.partition.read(place, offset, bytes_max).await?;
         self.pace.admit(data.len() as u64 / READ_BYTES_PER_WRITTEN).await;
         if data.is_empty() { Err(Stopped::Changed) } else { Ok(data) }
     }

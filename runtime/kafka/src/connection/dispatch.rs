@@ -255,7 +255,8 @@ impl Dispatcher {
         let ahead = self.ahead.clone();
         Ok(Box::pin(async move {
             let fetched = logs.fetch((&caller, &ahead), call.version, request, stop).await;
-            Ok(Reply { _memory: fetched.memory, ..call.reply::<FetchRequest>(&fetched.response) })
+            let reply = call.reply::<FetchRequest>(&fetched.response);
+            Ok(Reply { _memory: fetched.memory, large: fetched.large, ..reply })
         }))
     }
 }

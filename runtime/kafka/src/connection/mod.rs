@@ -33,6 +33,7 @@ use self::frames::{Frames, RequestMemory};
 use crate::consumers::Coordinators;
 use crate::log::Logs;
 use crate::metrics::{CloseReason, METERS};
+use crate::partition::LargeBatch;
 use crate::protocol::ApiKey;
 
 /// Produce requests of one connection that may wait for their responses.
@@ -68,6 +69,8 @@ enum End {
 #[derive(Default)]
 struct Reply {
     chunks: Vec<Bytes>,
+    /// What the placeholder among the chunks stands for.
+    large: Option<LargeBatch>,
     _memory: Option<OwnedSemaphorePermit>,
     /// Why the connection ends after it, if it does.
     end: Option<End>,
@@ -186,7 +189,10 @@ async fn write_responses(
     while let Some((pending, _turn)) = responses.recv().await {
         let written = async {
             let mut reply = pending.await?;
-            write(&mut writer, &mut reply.chunks).await?;
+            match &reply.large {
+                None => write(&mut writer, &mut reply.chunks).await?,
+                Some(large) => Box::pin(write_large(&mut writer, &mut reply.chunks, large)).await?,
+            }
             reply.end.take().map_or(Ok(()), Err)
         };
         if let Err(end) = written.await {
@@ -198,6 +204,27 @@ async fn write_responses(
     }
     let _ = timeout(WRITE_STALL_MAX, writer.shutdown()).await;
     End::Quietly
+}
+
+/// Writes `large` in the place of its placeholder. The client fetches again if the connection ends within it.
+async fn write_large(
+    writer: &mut (impl AsyncWrite + Unpin),
+    chunks: &mut [Bytes],
+    large: &LargeBatch,
+) -> Result<(), End> {
+    let place = chunks.iter().position(LargeBatch::is_placeholder).expect("it is not copied");
+    write(writer, &mut chunks[..place]).await?;
+    for at in large.pieces() {
+        let lost = |why: &str| {
+            End::Because(
+                CloseReason::Stalled,
+                format!("a large batch cannot be read to its end: {why}"),
+            )
+        };
+        let piece = large.piece(at).await.map_err(|error| lost(&error.to_string()))?;
+        write(writer, &mut [piece.ok_or_else(|| lost("its segment was removed"))?]).await?;
+    }
+    write(writer, &mut chunks[place + 1..]).await
 }
 
 async fn write(

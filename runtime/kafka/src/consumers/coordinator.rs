@@ -32,6 +32,7 @@ pub struct Coordinator {
     table: Mutex<Option<Table>>,
     has_writes: Notify,
     has_earlier_timer: Notify,
+    on_close: Notify,
 }
 
 /// Why a coordinator cannot go on. It may be loaded again.
@@ -86,9 +87,16 @@ impl Coordinator {
             }
             after = page.last;
             if after.is_none() {
-                let (has_writes, has_earlier_timer) = Default::default();
+                let (has_writes, has_earlier_timer, on_close) = Default::default();
                 let table = Mutex::new(Some(table));
-                return Ok(Self { term, partition, table, has_writes, has_earlier_timer });
+                return Ok(Self {
+                    term,
+                    partition,
+                    table,
+                    has_writes,
+                    has_earlier_timer,
+                    on_close,
+                });
             }
         }
     }
@@ -121,9 +129,16 @@ impl Coordinator {
         answer(self.with(|table| table.write(command))?).await
     }
 
-    /// A linearizable read.
+    /// A linearizable read. It ends with the coordinator, so that the client looks for the next one.
     pub async fn read(&self, query: Bytes) -> Result<Page, ErrorCode> {
-        match self.partition.read(query).await {
+        let closed = self.on_close.notified();
+        self.with(|_| Ok(()))?;
+        let answer = tokio::select! {
+            biased;
+            answer = self.partition.read(query) => answer,
+            () = closed => return Err(ErrorCode::NOT_COORDINATOR),
+        };
+        match answer {
             Ok(page) => Page::decode(page).map_err(|_| ErrorCode::UNKNOWN_SERVER_ERROR),
             Err(ReadError::Overloaded { .. }) => Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS),
             Err(ReadError::Query { .. }) => Err(ErrorCode::UNKNOWN_SERVER_ERROR),
@@ -139,6 +154,7 @@ impl Coordinator {
     /// Drops all groups. Waiting and later calls get NOT_COORDINATOR.
     pub fn close(&self) {
         self.table.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.on_close.notify_waiters();
     }
 
     /// Proposes what the table queues, until a write fails.

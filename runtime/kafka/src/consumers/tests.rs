@@ -311,6 +311,33 @@ async fn a_waiting_join_ends_with_the_leadership() {
 }
 
 #[tokio::test]
+async fn a_read_without_a_quorum_ends_with_its_coordinator() {
+    let nodes = Nodes::start(3).await;
+    let client = nodes.client(0).await;
+    let coordinator = client.node.of_group(GROUP).await.unwrap();
+    for other in
+        nodes.cluster.brokers.iter().filter(|it| it.own_id() != client.node.cluster.own_id())
+    {
+        other.node.stop().await;
+    }
+    let query = || super::commands::Question::AllOffsets(()).of(GROUP, None);
+    // A lease may still answer the first ones.
+    let waiting = until(async || {
+        let mut read = Box::pin(coordinator.read(query()));
+        match tokio::time::timeout(std::time::Duration::from_millis(100), &mut read).await {
+            Ok(answer) => answer.err().map(|_| Box::pin(coordinator.read(query()))),
+            Err(_) => Some(read),
+        }
+    });
+    let waiting = waiting.await;
+    coordinator.close();
+    assert_eq!(
+        futures_util::FutureExt::now_or_never(waiting),
+        Some(Err(ErrorCode::NOT_COORDINATOR))
+    );
+}
+
+#[tokio::test]
 async fn a_silent_member_is_expired_by_the_timer() {
     let nodes = Nodes::start(1).await;
     let client = nodes.client(0).await;

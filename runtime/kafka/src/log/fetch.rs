@@ -11,28 +11,26 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use polyraft::{Leadership, NodeId, ReadError, Topic};
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::hints::Hints;
 use super::read_ahead::{self, ReadAhead, Wanted};
 use super::{Logs, Replica, all_of, code_of_read, known_in, topic};
 use crate::cluster::{Broker, Cluster, TopicKey};
 use crate::metrics::METERS;
-use crate::partition::{Answer, Partition, Place, Query, Waiter, offset_after};
+use crate::partition::{
+    Answer, LargeBatch, Partition, Place, Query, Records, Waiter, offset_after,
+};
 use crate::protocol::fetch::*;
 use crate::protocol::{ApiKey, ErrorCode};
 use crate::security::{Caller, Resource, Right};
 
 /// What the large responses of a node hold together until they are written.
 pub const MEMORY_BYTES: usize = 256 << 20;
-/// A response of this size takes none of that.
+/// A response of this size, or of one batch, takes none of that.
 const SMALL_BYTES_MAX: usize = 256 << 10;
-/// Nor does a first batch of this size. A fetch that finds no memory for a larger one gets nothing, after a pause.
-const FREE_BATCH_BYTES_MAX: usize = 4 << 20;
-const NO_MEMORY_PAUSE: Duration = Duration::from_millis(200);
 /// From this version on, topics are named by their ids.
 const WITH_IDS: i16 = 13;
 /// Of a response, and of one partition in it, unless its first batch is larger.
@@ -71,6 +69,8 @@ struct Unread {
 pub struct Fetched {
     pub response: FetchResponse,
     pub memory: Option<OwnedSemaphorePermit>,
+    /// Its first batch, if the response has only a placeholder for that.
+    pub large: Option<LargeBatch>,
     bytes: usize,
     /// It has an error, or more records are there already.
     is_urgent: bool,
@@ -181,26 +181,8 @@ impl Logs {
         (room, fetched.memory) = self.room(request.max_bytes, &unread);
         let behind = behind(&unread, room);
         fetched.read((&self.cluster, ahead), unread, room, version).await;
-        if !self.charge_large_batch(&mut fetched) {
-            let answers = fetched.response.responses.iter_mut().flat_map(|it| &mut it.partitions);
-            answers.for_each(|answer| answer.records = Some(Bytes::new()));
-            (fetched.bytes, fetched.memory, fetched.is_urgent) = (0, None, true);
-            sleep(NO_MEMORY_PAUSE).await;
-        }
         behind.into_iter().for_each(|unread| self.read_ahead(ahead, unread, &fetched));
         fetched
-    }
-
-    /// Returns false if a first batch has taken the response far beyond its memory, and there is no more.
-    fn charge_large_batch(&self, fetched: &mut Fetched) -> bool {
-        let held = fetched.memory.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
-        if fetched.bytes > held + FREE_BATCH_BYTES_MAX {
-            fetched.memory = None;
-            let wanted = fetched.bytes.min(self.fetch_bytes) as u32;
-            fetched.memory = self.fetch_memory.clone().try_acquire_many_owned(wanted).ok();
-            return fetched.memory.is_some();
-        }
-        true
     }
 
     /// Begins the read that follows the records of `unread` in the response. It takes no batch above the limit, which is all that it is charged with.
@@ -213,7 +195,7 @@ impl Logs {
             let wanted = next.wanted(next.bytes_max);
             ahead.begin(wanted, &self.ahead_memory, async move {
                 let (_, records) = next.read(cluster, wanted.bytes_max, false).await.ok()?;
-                (!records.is_empty()).then_some(records)
+                Some(records.bytes).filter(|it| !it.is_empty())
             });
         }
     }
@@ -345,11 +327,11 @@ impl Unread {
         (cluster, ahead): (Arc<Cluster>, Arc<ReadAhead>),
         bytes_max: usize,
         at_least_one: bool,
-    ) -> Result<(Answer, Bytes), ErrorCode> {
+    ) -> Result<(Answer, Records), ErrorCode> {
         if self.is_behind()
             && let Some(records) = ahead.take(self.wanted(bytes_max)).await
         {
-            return Ok((self.known, records));
+            return Ok((self.known, records.into()));
         }
         self.read(cluster, bytes_max, at_least_one).await
     }
@@ -364,7 +346,7 @@ impl Unread {
         cluster: Arc<Cluster>,
         bytes_max: usize,
         at_least_one: bool,
-    ) -> Result<(Answer, Bytes), ErrorCode> {
+    ) -> Result<(Answer, Records), ErrorCode> {
         let Self { partition, offset, mut known, skips_lost, .. } = self;
         let is_within = |known: &Answer| {
             (known.start..known.end).contains(&offset) || known.is_end(offset, skips_lost)
@@ -379,7 +361,10 @@ impl Unread {
         }
         match known.place.filter(|_| has_room) {
             _ if !is_within(&known) => Err(ErrorCode::OFFSET_OUT_OF_RANGE),
-            Some(place) => match partition.read(place, offset, bytes_max, at_least_one).await {
+            Some(place) => match partition
+                .read_for_client(place, offset, bytes_max, at_least_one)
+                .await
+            {
                 Ok(records) => Ok((known, records)),
                 // Clients pass this code to the application. They retry a storage error in silence.
                 Err(ReadError::Damaged { .. }) if is_beyond_repair(&cluster, &partition, place) => {
@@ -387,14 +372,14 @@ impl Unread {
                 }
                 Err(error) => Err(code_of_read(error)),
             },
-            None => Ok((known, Bytes::new())),
+            None => Ok((known, Records::default())),
         }
     }
 }
 
 impl Fetched {
     fn new(response: FetchResponse) -> Self {
-        Self { response, memory: None, bytes: 0, is_urgent: false }
+        Self { response, memory: None, large: None, bytes: 0, is_urgent: false }
     }
 
     /// Fills the response in the request's order. Only its first batch may exceed a limit.
@@ -425,7 +410,7 @@ impl Fetched {
                 }
             }
             for ((at, is_cut), read) in places.into_iter().zip(all_of(reads).await) {
-                if is_cut && read.as_ref().is_ok_and(|(_, records)| records.is_empty()) {
+                if is_cut && read.as_ref().is_ok_and(|(_, records)| records.bytes.is_empty()) {
                     cost += MISS_COST;
                 }
                 self.add(at, read, version);
@@ -437,14 +422,15 @@ impl Fetched {
     fn add(
         &mut self,
         (topic, partition): (usize, usize),
-        read: Result<(Answer, Bytes), ErrorCode>,
+        read: Result<(Answer, Records), ErrorCode>,
         version: i16,
     ) {
         let answer = &mut self.response.responses[topic].partitions[partition];
         match read {
-            Ok((known, records)) => {
+            Ok((known, Records { bytes: records, large })) => {
                 set_bounds(answer, known);
-                self.is_urgent |= offset_after(&records) != Some(known.end);
+                self.large = self.large.take().or(large);
+                self.is_urgent |= self.large.is_some() || offset_after(&records) != Some(known.end);
                 self.bytes += records.len();
                 answer.records = Some(records);
             }

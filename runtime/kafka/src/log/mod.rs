@@ -42,9 +42,7 @@ pub struct Logs {
     inflation: Inflation,
     /// One permit per byte that large fetch responses may hold.
     fetch_memory: Arc<Semaphore>,
-    /// All of them.
-    fetch_bytes: usize,
-    /// The same as `fetch_memory`, for the batches that wait for their commit.
+    /// The same for the batches that wait for their commit.
     produce_memory: Arc<Semaphore>,
     /// And for records that are read before their fetch.
     ahead_memory: Arc<Semaphore>,
@@ -65,22 +63,7 @@ impl Logs {
             .map(|bytes_max| Arc::new(Semaphore::new(memory::part(&cluster.node, 16, bytes_max))));
         let ahead_bytes = memory::part(&cluster.node, 256, read_ahead::MEMORY_BYTES);
         let (ahead_memory, inflation) = (Arc::new(Semaphore::new(ahead_bytes)), Inflation::new());
-        let fetch_bytes = fetch_memory.available_permits();
-        Arc::new(Self {
-            cluster,
-            tails,
-            inflation,
-            fetch_memory,
-            fetch_bytes,
-            produce_memory,
-            ahead_memory,
-        })
-    }
-
-    /// As many slow consumers would.
-    #[cfg(test)]
-    pub fn take_fetch_memory(&self) -> tokio::sync::OwnedSemaphorePermit {
-        self.fetch_memory.clone().try_acquire_many_owned(self.fetch_bytes as u32).unwrap()
+        Arc::new(Self { cluster, tails, inflation, fetch_memory, produce_memory, ahead_memory })
     }
 
     /// Whether offsets jump after a restore or a recovery.
@@ -101,7 +84,7 @@ impl Logs {
             false => group,
         };
         let GroupStatus { role, term, .. } = group.status();
-        let (is_leader, epoch) = (role == Role::Leader, leader_epoch(term));
+        let (is_leader, epoch) = (role == Role::Leader, leader_epoch(topic.id(), term));
         match known_epoch {
             known if (0..epoch).contains(&known) => Err(ErrorCode::FENCED_LEADER_EPOCH),
             known if known > epoch => Err(ErrorCode::UNKNOWN_LEADER_EPOCH),
@@ -119,7 +102,8 @@ impl Replica {
     /// A linearizable answer that belongs to [`Self::epoch`]. An offset of a later epoch would look like a truncation to the client.
     async fn ask(&self, query: Query) -> Result<Answer, ErrorCode> {
         let answer = self.partition.ask(query).await.map_err(code_of_read)?;
-        let is_current = leader_epoch(self.partition.group.status().term) == self.epoch;
+        let is_current =
+            leader_epoch(self.tail.topic, self.partition.group.status().term) == self.epoch;
         is_current.then_some(answer).ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)
     }
 }

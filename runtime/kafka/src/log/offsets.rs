@@ -120,7 +120,7 @@ impl Logs {
                     break;
                 };
                 offset = offset.max(start);
-                let data = partition.read(place, offset, SEARCH_BYTES, true).await?;
+                let data = partition.read(place, offset, SEARCH_BYTES).await?;
                 for (at, header) in batches(&data) {
                     largest = largest.max(match header.base_offset < offset {
                         true => {
@@ -154,7 +154,7 @@ impl Logs {
             };
             offset = offset.max(start);
             let place = Place { is_exact: false, ..place };
-            let data = partition.read(place, offset, SEARCH_BYTES, true).await?;
+            let data = partition.read(place, offset, SEARCH_BYTES).await?;
             for (at, header) in batches(&data) {
                 let batch = data.slice(at..at + header.bytes);
                 if header.max_timestamp >= timestamp

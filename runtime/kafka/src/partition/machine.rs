@@ -122,7 +122,7 @@ impl PartitionMachine {
             }
             Verdict::Refuse(error) => return Ok(refusal(error)),
         }
-        let epoch = leader_epoch(at.term);
+        let epoch = leader_epoch(self.tail.topic, at.term);
         debug_assert!(epoch >= self.head.epoch, "the leader epoch falls to {epoch}");
         if std::mem::replace(&mut self.head.epoch, epoch) != epoch {
             EPOCHS.put(state, epoch.into(), &EpochRow { start: base })?;

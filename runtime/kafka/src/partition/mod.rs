@@ -11,6 +11,7 @@ mod cleaning;
 mod commands;
 mod first_batches;
 mod index;
+mod large_batch;
 mod long_commands;
 mod machine;
 mod producers;
@@ -27,6 +28,7 @@ pub use self::cleaning::{Checkpoint, Clean, Close, Closed};
 pub use self::commands::{AppendMode, Outcome, Roll, Trim};
 pub use self::first_batches::ConnectionId;
 pub use self::index::{Answer, Place, Query};
+pub use self::large_batch::LargeBatch;
 #[cfg(feature = "simulation")]
 pub use self::long_commands::LongCommands;
 pub use self::machine::PartitionMachine;
@@ -34,6 +36,30 @@ use self::rows::INDEX_INTERVAL_BYTES;
 pub use self::rows::Segment;
 pub use self::tail::{IN_FLIGHT_BYTES_MAX, Summary, Tail, Tails, Waiter};
 use crate::records::{BatchHeader, HEADER_BYTES};
+
+/// A first batch above this size is not held in memory for a client.
+const HELD_BYTES_MAX: usize = 4 << 20;
+
+/// What a response gets from a partition.
+#[derive(Default)]
+pub struct Records {
+    /// Whole batches, or the placeholder of `large`.
+    pub bytes: Bytes,
+    pub large: Option<LargeBatch>,
+}
+
+/// What a read has found within its limit.
+enum Found {
+    Batches(Bytes),
+    /// The first batch is beyond it. It has this place and size.
+    Larger(Place, usize),
+}
+
+impl From<Bytes> for Records {
+    fn from(bytes: Bytes) -> Self {
+        Self { bytes, large: None }
+    }
+}
 
 /// A partition, on any node.
 #[derive(Clone)]
@@ -90,15 +116,51 @@ impl Partition {
             .map_err(|error| ReadError::Query { group: self.group.id(), what: error.to_string() })
     }
 
-    /// Whole batches of one segment, from the one with `offset` on, up to `bytes_max`. With `at_least_one` the first may be
+    /// Whole batches of one segment, from the one with `offset` on, up to `bytes_max`. The first may be
     /// larger. Empty if the segment has just been removed. They end before damage, which is an error only if the first batch needs it.
     pub async fn read(
         &self,
         place: Place,
         offset: i64,
         bytes_max: usize,
-        at_least_one: bool,
     ) -> Result<Bytes, ReadError> {
+        match self.read_within(place, offset, bytes_max).await? {
+            Found::Batches(batches) => Ok(batches),
+            Found::Larger(place, bytes) => self.read_bytes(place, 0, bytes).await,
+        }
+    }
+
+    /// The same for a client, which may take long to read them. Only with `at_least_one` may the first be larger.
+    pub async fn read_for_client(
+        &self,
+        place: Place,
+        offset: i64,
+        bytes_max: usize,
+        at_least_one: bool,
+    ) -> Result<Records, ReadError> {
+        match self.read_within(place, offset, bytes_max).await? {
+            Found::Batches(batches) => Ok(batches.into()),
+            Found::Larger(..) if !at_least_one => Ok(Records::default()),
+            Found::Larger(place, bytes @ ..=HELD_BYTES_MAX) => {
+                Ok(self.read_bytes(place, 0, bytes).await?.into())
+            }
+            Found::Larger(place, bytes) => {
+                let large = LargeBatch { partition: self.clone(), place, bytes };
+                let large = Box::pin(large.checked()).await?;
+                Ok(Records {
+                    bytes: large.as_ref().map(LargeBatch::placeholder).unwrap_or_default(),
+                    large,
+                })
+            }
+        }
+    }
+
+    async fn read_within(
+        &self,
+        place: Place,
+        offset: i64,
+        bytes_max: usize,
+    ) -> Result<Found, ReadError> {
         let slack = if place.is_exact { 0 } else { INDEX_INTERVAL_BYTES as usize };
         let wanted = place.bytes_left().min(slack + bytes_max.max(HEADER_BYTES));
         let data = match self.read_bytes(place, 0, wanted).await {
@@ -112,16 +174,20 @@ impl Partition {
             read => read?,
         };
         let Some((from, first)) = headers(&data).find(|(_, it)| it.last_offset() >= offset) else {
-            return Ok(Bytes::new());
+            return Ok(Found::Batches(Bytes::new()));
         };
         let fitting = &data[from..data.len().min(from + bytes_max)];
-        match batches(fitting).last().map(|(at, last)| &fitting[..at + last.bytes]) {
+        Ok(match batches(fitting).last().map(|(at, last)| &fitting[..at + last.bytes]) {
             // A slice would keep all that was read in memory.
-            Some(whole) if whole.len() < data.len() / 2 => Ok(Bytes::copy_from_slice(whole)),
-            Some(whole) => Ok(data.slice_ref(whole)),
-            None if at_least_one => self.read_bytes(place, from, first.bytes).await,
-            None => Ok(Bytes::new()),
-        }
+            Some(whole) if whole.len() < data.len() / 2 => {
+                Found::Batches(Bytes::copy_from_slice(whole))
+            }
+            Some(whole) => Found::Batches(data.slice_ref(whole)),
+            None => Found::Larger(
+                Place { position: place.position + from as u64, ..place },
+                first.bytes,
+            ),
+        })
     }
 
     /// The bytes before the damage that a read of `failing` bytes has met, by bisection.

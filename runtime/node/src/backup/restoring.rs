@@ -52,11 +52,8 @@ pub async fn restore(
     let left_out = history::left_out_partitions(&backup.manifest, &registry);
     let groups = select(&backup, &left_out, &catalogue.cluster, &options)?;
     let present = codec::decode_registry(&present).unwrap_or_default();
-    let mut restorations = described(&groups, &registry, &options)?;
-    if !options.groups.is_empty() || !backup.manifest.is_of_all_groups {
-        let keep = |it| keeping_inherited(it, (&registry, &present), &options);
-        restorations = restorations.into_iter().map(keep).collect();
-    }
+    let restorations = described(&groups, &registry, &options)?;
+    let restorations = with_settings(restorations, (&registry, &present), &options);
     check_version(cluster, &backup.manifest, &restorations, &options).await?;
     let may_be_repetition = match options.replace {
         true => !options.anew,
@@ -106,20 +103,24 @@ pub async fn restore(
     Ok(Restored { backup, restored, replaced, skipped, copying, faulted, warnings, has_settings })
 }
 
-/// See [`RestoreOptions::inherited`]. A topic that exists keeps its configuration.
-fn keeping_inherited(
-    restoration: Restoration,
+/// See [`RestoreOptions::settings`] and [`RestoreOptions::topic_settings`].
+fn with_settings(
+    restorations: Vec<Restoration>,
     (saved, present): (&Registry, &Registry),
     options: &RestoreOptions,
-) -> Restoration {
-    let topic = restoration.topic().filter(|it| present.topic_by_id(it.id()).is_none());
-    let Some((topic, inherited)) = topic.zip(options.inherited.get(restoration.kind())) else {
-        return restoration;
+) -> Vec<Restoration> {
+    let mut topics = Vec::from_iter(restorations.iter().filter_map(Restoration::topic));
+    topics.sort_by_key(|topic| topic.id());
+    topics.dedup_by_key(|topic| topic.id());
+    let by_topic =
+        options.topic_settings.map(|hook| hook(saved, present, &topics)).unwrap_or_default();
+    let add = |it: Restoration| {
+        let own = it.topic().and_then(|topic| by_topic.get(&topic.id()));
+        let all = own.into_iter().chain(options.settings.get(it.kind())).flatten();
+        let all = all.map(|(name, value)| (name.clone(), value.clone())).collect();
+        it.with_settings(all)
     };
-    let (mut kept, here) = (inherited(saved, topic), inherited(present, topic));
-    kept.retain(|name, value| here.get(name) != Some(value));
-    kept.extend(options.settings.get(topic.kind()).cloned().unwrap_or_default());
-    restoration.with_settings(kept)
+    restorations.into_iter().map(add).collect()
 }
 
 /// See [`RestoreOptions::state_versions`].
@@ -325,9 +326,7 @@ fn described(
 ) -> Result<Vec<Restoration>, BackupError> {
     let all = groups.iter().map(|group| {
         let plain = Restoration::new(GroupId::new(group.group), group.name.clone(), group.source());
-        let settings =
-            PartitionName::parse(&group.name).and_then(|it| options.settings.get(it.kind));
-        plain.as_in(registry).with_settings(settings.cloned().unwrap_or_default())
+        plain.as_in(registry)
     });
     let Some(name) = &options.rename else { return Ok(all.collect()) };
     let may_be_keyspace =

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use polyraft_actors::control::metadata_calls;
+use polyraft_core::cluster::cluster_version::WITH_DATED_IDS;
 use polyraft_core::cluster::registry::{
     Command, MetadataError, Registry, RegistryError, TopicDraft,
 };
@@ -54,7 +55,12 @@ impl Node {
         &self,
         specs: impl IntoIterator<Item = TopicSpec>,
     ) -> Result<Vec<Topic>, MetadataError> {
-        let id = || TopicId::new(u128::from(self.random()) << 64 | u128::from(self.random()));
+        let now_s = u32::try_from(self.fitness().time_ms() / 1_000).ok();
+        let now_s = now_s.filter(|_| self.cluster_version() >= WITH_DATED_IDS);
+        let id = || {
+            let id = TopicId::new(u128::from(self.random()) << 64 | u128::from(self.random()));
+            now_s.map_or(id, |now_s| id.dated(now_s))
+        };
         let drafts = TopicDraft::create(
             specs.into_iter().take(BATCH_PARTITIONS_MAX + 1).collect(),
             self.random(),

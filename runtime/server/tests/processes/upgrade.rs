@@ -215,6 +215,11 @@ fn compacted_topics_are_neither_created_nor_restored_below_their_version() {
     held.start_as(new_binary(Some(14)), 1, &[1]);
     held.succeeds(1, "kafka user set ada", "");
     held.fails(1, create, "until the cluster has version 15");
+    held.fails(
+        1,
+        "topic alter __kafka_cluster --set log.retention.ms=-1",
+        "need cluster version 15",
+    );
     let restore = format!("cluster restore {backups} --group t");
     held.fails(1, &restore, "need cluster version 15");
     held.succeeds(1, "cluster raise-version", "");

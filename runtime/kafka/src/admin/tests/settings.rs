@@ -2,7 +2,7 @@
 
 use super::super::registry_calls::{RegistryCalls, TopicChange};
 use super::*;
-use crate::cluster_defaults::{self, ClusterDefaults};
+use crate::cluster_defaults::ClusterDefaults;
 use crate::protocol::alter_configs as whole;
 use crate::protocol::describe_configs::*;
 use crate::protocol::incremental_alter_configs::*;
@@ -209,7 +209,7 @@ async fn the_clusters_defaults_count_for_topics_without_their_own_values() {
     for (name, value, code) in [
         ("log.retention.ms", "soon", INVALID),
         ("log.retention.hours", "1", INVALID),
-        ("default.replication.factor", "4", ErrorCode::INVALID_REPLICATION_FACTOR),
+        ("default.replication.factor", "4", INVALID),
     ] {
         assert_eq!(set(&[(DELETE, "num.partitions", None), (SET, name, Some(value))]).await, code);
     }
@@ -229,9 +229,6 @@ async fn the_clusters_defaults_count_for_topics_without_their_own_values() {
 
     assert_eq!(set(&[(DELETE, "log.retention.ms", None)]).await, NONE);
     assert_eq!(retention("t").await, (Some(604_800_000), 5));
-    assert!(
-        cluster_defaults::check("log.retention.ms", "-1", 14).unwrap_err().ends_with("it has 14")
-    );
 }
 
 #[tokio::test]

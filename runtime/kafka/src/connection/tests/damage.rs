@@ -67,7 +67,7 @@ async fn the_index_leads_to_every_batch_that_a_bad_block_has_spared() {
     let first_batch = async |offset| {
         let query = Query { offset: Some(offset), ..Query::default() };
         let place = partition.ask(query).await.unwrap().place.unwrap();
-        partition.read(place, offset, 1, true).await.ok()
+        partition.read(place, offset, 1).await.ok()
     };
     until(async || first_batch(17).await.is_none().then_some(())).await;
     for offset in 0..30 {

@@ -34,14 +34,20 @@ async fn large_batches_of_two_connections_arrive_whole_on_every_replica() {
 }
 
 #[tokio::test]
-async fn a_large_batch_is_fetched_only_with_memory_for_it() {
+async fn consumers_that_read_nothing_keep_no_large_batch_from_another() {
     let brokers = Brokers::start(1, false, large).await;
-    let mut client = brokers.lead(1, 0).await;
-    client.produce(1, record(&vec![1; TEN_MIB])).await.unwrap();
-    let all = brokers.logs[0].take_fetch_memory();
-    assert_eq!(client.fetch(0, 1).await, Ok(vec![]));
-    drop(all);
-    assert_eq!(client.fetch(0, 1).await, Ok(vec![0]));
+    let (mut client, batch) = (brokers.lead(1, 0).await, record(&vec![1; TEN_MIB]));
+    client.produce(1, batch.clone()).await.unwrap();
+    let mut deaf = Vec::new();
+    // Their batches would take all memory for responses.
+    for _ in 0..26 {
+        let mut other = brokers.connect(1).await;
+        other.send(&fetch(&[0], 1)).await;
+        other.0.readable().await.unwrap();
+        deaf.push(other);
+    }
+    assert!(client.first_batch(0).await[16..] == batch[16..]);
+    assert_eq!(deaf[25].fetched().await, [Ok(vec![0])]);
 }
 
 #[tokio::test]

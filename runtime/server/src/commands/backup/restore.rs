@@ -7,7 +7,9 @@ use clap::Args;
 use polyraft::backup::{self, BackupError, RestoreOptions, Restored};
 use polyraft::{MaintenanceError, PartitionName};
 use polyraft_etcd::mvcc::import::Snapshot;
-use polyraft_kafka::{PARTITION_KIND, RETENTION_HOLD_SETTING, WITH_COMPACTION, inherited_settings};
+use polyraft_kafka::{
+    CLUSTER_KIND, PARTITION_KIND, RETENTION_HOLD_SETTING, WITH_COMPACTION, restored_settings,
+};
 use polyraft_service::cluster::keyspace_name;
 use polyraft_service::kinds::KEYSPACE;
 
@@ -144,8 +146,10 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), CommandError> {
     let held_until_ms = now.saturating_add(hold_retention).as_millis().min(i64::MAX as u128) as u64;
     let hold = [(RETENTION_HOLD_SETTING.to_owned(), held_until_ms.to_string())];
     options.settings.insert(PARTITION_KIND.to_owned(), hold.into());
-    options.state_versions.insert(PARTITION_KIND.to_owned(), WITH_COMPACTION);
-    options.inherited.insert(PARTITION_KIND.to_owned(), inherited_settings);
+    options
+        .state_versions
+        .extend([PARTITION_KIND, CLUSTER_KIND].map(|it| (it.to_owned(), WITH_COMPACTION)));
+    options.topic_settings = Some(restored_settings);
     options.dry_run = dry_run;
     (options.groups, options.rename) = (groups, rename);
     options.kinds_renamed = Some(vec![KEYSPACE.to_owned()]);
