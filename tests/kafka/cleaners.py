@@ -29,7 +29,7 @@ from tools import KafkaBrokers  # noqa: E402
 use_python_clients()
 
 from confluent_kafka import Consumer, Producer, TopicPartition  # noqa: E402
-from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic  # noqa: E402
+from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic  # noqa: E402
 
 VALUE_BYTES = 1024
 PER_SECOND = 1_000
@@ -82,8 +82,9 @@ def measure(bootstrap: str, is_small: bool) -> tuple[float, ...]:
     with contextlib.closing(consumer), steady_producer(bootstrap) as delays:
         time.sleep(calm_s)
         calm = len(delays)
-        change = ConfigResource("topic", TOPIC, {**settings, "cleanup.policy": "compact"})
-        admin.alter_configs([change])[change].result(WAIT_S)
+        policy = ConfigEntry("cleanup.policy", "compact", incremental_operation=AlterConfigOpType.SET)
+        change = ConfigResource("topic", TOPIC, incremental_configs=[policy])
+        admin.incremental_alter_configs([change])[change].result(WAIT_S)
         took = wait_for("the compaction", lambda: first_offset(consumer) >= replaced, WAIT_S, 0.3)
         before, during = delays[calm // 2 : calm], delays[calm:]
     return (replaced * VALUE_BYTES / MIB / took, *(percentile(it, share) for it in (before, during) for share in (0.5, 0.99)))

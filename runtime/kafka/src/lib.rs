@@ -15,7 +15,6 @@
 
 mod admin;
 mod cluster;
-mod cluster_defaults;
 mod compaction;
 mod connection;
 mod consumers;

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use polyraft::{Registry, Topic, TopicId};
 
 use crate::cluster::PARTITION_KIND;
-use crate::cluster_defaults::{self, ClusterDefaults, OF_TOPICS};
 use crate::topic_settings::Setting;
+use crate::topic_settings::cluster_defaults::{self, ClusterDefaults, OF_TOPICS};
 
 const RETENTIONS: [&str; 2] = ["retention.ms", "retention.bytes"];
 

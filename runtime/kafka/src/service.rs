@@ -19,13 +19,13 @@ use tokio::net::TcpListener;
 use crate::cluster::{
     CLUSTER_KIND, CLUSTER_VERSION, Cluster, ClusterMachine, GROUPS_KIND, PARTITION_KIND,
 };
-use crate::cluster_defaults::{self, ClusterDefaults};
 use crate::connection::Server;
 use crate::consumers::{Coordinators, GroupsMachine};
 use crate::log::Logs;
 use crate::partition::{PartitionMachine, Tails};
 use crate::retention::Retention;
 use crate::settings::{KafkaSettings, host_and_port};
+use crate::topic_settings::cluster_defaults::{self, ClusterDefaults};
 use crate::{disk, metric_catalogue, topic_settings, user_routes};
 
 /// A background task. It runs until it is dropped.

@@ -6,11 +6,13 @@
 //! would only log a refusal, and its producer would create the topic with the default retention.
 //! Not here: the requests that change settings (`admin`).
 
+pub mod cluster_defaults;
+
 use std::collections::BTreeMap;
 
 use polyraft::{Ack, Registry, Topic, TopicConfig};
 
-use crate::cluster_defaults::ClusterDefaults;
+use self::cluster_defaults::ClusterDefaults;
 use Rule::{Boolean, Fraction, Int, Long, Replicas, Text, Word, Words};
 
 /// The one setting that the runtime stores itself.

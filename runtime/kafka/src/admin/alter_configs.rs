@@ -13,7 +13,6 @@ use super::failure::{self, Failure};
 use super::names;
 use super::registry_calls::{RegistryCalls, TopicChange};
 use crate::cluster::Cluster;
-use crate::cluster_defaults;
 use crate::protocol::ErrorCode;
 use crate::protocol::alter_configs::{self as whole, AlterConfigsRequest, AlterConfigsResponse};
 use crate::protocol::incremental_alter_configs::{
@@ -21,6 +20,7 @@ use crate::protocol::incremental_alter_configs::{
     IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
 };
 use crate::security::Caller;
+use crate::topic_settings::cluster_defaults;
 use crate::topic_settings::{
     RETENTION_HOLD_SETTING, SETTINGS, Setting, check_together, items, quoted,
 };

@@ -10,7 +10,6 @@ use tokio::task::coop::consume_budget;
 use super::failure::{self, Failure};
 use super::names;
 use crate::cluster::{Broker, Cluster};
-use crate::cluster_defaults::{self, ClusterDefaults, PARTITIONS, REPLICAS};
 use crate::protocol::ErrorCode;
 use crate::protocol::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
@@ -18,6 +17,7 @@ use crate::protocol::describe_configs::{
 };
 use crate::security::{Caller, Resource};
 use crate::settings::KafkaSettings;
+use crate::topic_settings::cluster_defaults::{self, ClusterDefaults, PARTITIONS, REPLICAS};
 use crate::topic_settings::{Rule, SETTINGS, Setting, quoted};
 
 /// Kafka's type of resource for topics.

@@ -10,9 +10,9 @@ use tokio::task::coop::consume_budget;
 use super::failure::Failure;
 use super::{names, replica_order, replicas};
 use crate::cluster::{Cluster, PARTITION_KIND};
-use crate::cluster_defaults::ClusterDefaults;
 use crate::protocol::ErrorCode;
 use crate::protocol::create_topics::CreatableTopic;
+use crate::topic_settings::cluster_defaults::ClusterDefaults;
 use crate::topic_settings::{Setting, check_together};
 
 /// Stands for the server's default of partitions or replicas.

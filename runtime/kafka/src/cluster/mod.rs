@@ -35,17 +35,14 @@ use self::machine::{BrokerRow, Command, PRODUCER_IDS, SwapUser};
 pub use self::topic_key::TopicKey;
 use self::users::ConfirmedUsers;
 pub use self::users::Users;
-use crate::cluster_defaults::ClusterDefaults;
 use crate::settings::KafkaSettings;
+use crate::topic_settings::cluster_defaults::ClusterDefaults;
+pub use crate::topic_settings::cluster_defaults::{CLUSTER_KIND, CLUSTER_TOPIC};
 
 /// The kind of users' topics. Topics of other kinds are invisible to Kafka's clients.
 pub const PARTITION_KIND: &str = "kafka";
 /// The kind of the internal topic whose partitions coordinate consumer groups.
 pub const GROUPS_KIND: &str = "kafka-groups";
-/// The kind of the internal topic with brokers, users and producer ids.
-pub const CLUSTER_KIND: &str = "kafka-cluster";
-/// Its name.
-pub const CLUSTER_TOPIC: &str = "__kafka_cluster";
 /// The cluster version from which every node has this service.
 pub const CLUSTER_VERSION: u32 = 10;
 /// Of a topic that is created without a number, once the cluster has as many nodes.

@@ -185,22 +185,7 @@ impl Logs {
             return Err(refusal(ErrorCode::NOT_LEADER_OR_FOLLOWER, advice));
         }
         let (header, batch) = self.inflation.check(batch, &target.rules).await?;
-        let charge = batch.len().clamp(CHARGE_MIN, IN_FLIGHT_BYTES_MAX) as u32;
-        let room = async {
-            let of_partition = tail.in_flight.clone().acquire_many_owned(charge).await;
-            (of_partition, self.produce_memory.clone().acquire_many_owned(charge).await)
-        };
-        let room = tokio::select! {
-            biased;
-            room = room => room,
-            () = target.end_of_wait(source.is_contended) => {
-                let why = "the partition is overloaded; the batch was not appended";
-                return Err(refusal(ErrorCode::REQUEST_TIMED_OUT, why));
-            }
-            hang = hang_of(&self.cluster, group.id()) => {
-                return Err(refusal(ErrorCode::KAFKA_STORAGE_ERROR, hang.to_string()));
-            }
-        };
+        let room = self.room_for(target, &tail, batch.len(), source.is_contended).await?;
         let (roll, handle) = (self.roll(&target.settings, &tail)?, target.handle(group));
         let indexes_blocks = self.cluster.node.cluster_version() >= AppendMode::WITH_BLOCKS;
         let mode = AppendMode { may_be_first, indexes_blocks, skips_lost: self.skips_lost() };
@@ -229,6 +214,32 @@ impl Logs {
             }
             Ok(appended(&applied?, &header, is_log_time, (&tail, epoch), connection))
         }))
+    }
+
+    /// Waits until the partition and the node may have these bytes in flight. They count until the result is dropped.
+    async fn room_for(
+        &self,
+        target: &Target<'_>,
+        tail: &Tail,
+        bytes: usize,
+        is_contended: &(dyn Fn() -> bool + Sync),
+    ) -> Result<impl Send + use<>, Invalid> {
+        let charge = bytes.clamp(CHARGE_MIN, IN_FLIGHT_BYTES_MAX) as u32;
+        let room = async {
+            let of_partition = tail.in_flight.clone().acquire_many_owned(charge).await;
+            (of_partition, self.produce_memory.clone().acquire_many_owned(charge).await)
+        };
+        tokio::select! {
+            biased;
+            room = room => Ok(room),
+            () = target.end_of_wait(is_contended) => {
+                let why = "the partition is overloaded; the batch was not appended";
+                Err(refusal(ErrorCode::REQUEST_TIMED_OUT, why))
+            }
+            hang = hang_of(&self.cluster, tail.group) => {
+                Err(refusal(ErrorCode::KAFKA_STORAGE_ERROR, hang.to_string()))
+            }
+        }
     }
 
     /// Submits a batch with an append time that is not below that of any batch before it.

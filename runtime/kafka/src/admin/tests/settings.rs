@@ -2,11 +2,11 @@
 
 use super::super::registry_calls::{RegistryCalls, TopicChange};
 use super::*;
-use crate::cluster_defaults::ClusterDefaults;
 use crate::protocol::alter_configs as whole;
 use crate::protocol::describe_configs::*;
 use crate::protocol::incremental_alter_configs::*;
 use crate::topic_settings::TopicSettings;
+use crate::topic_settings::cluster_defaults::ClusterDefaults;
 
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;

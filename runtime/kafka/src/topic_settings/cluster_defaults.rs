@@ -8,8 +8,12 @@ use std::collections::BTreeMap;
 
 use polyraft::{Registry, Topic};
 
-use crate::cluster::{CLUSTER_KIND, CLUSTER_TOPIC};
-use crate::topic_settings::{Rule, Setting, WITH_COMPACTION, quoted};
+use super::{Rule, Setting, WITH_COMPACTION, quoted};
+
+/// The kind of the internal topic with brokers, users, producer ids and these defaults.
+pub const CLUSTER_KIND: &str = "kafka-cluster";
+/// Its name.
+pub const CLUSTER_TOPIC: &str = "__kafka_cluster";
 
 /// Of a topic that is created without a number.
 pub const PARTITIONS: Setting = Setting {
