@@ -17,7 +17,7 @@ type Settings = BTreeMap<String, String>;
 /// The further settings of the `restored` topics, for [`RestoreOptions::topic_settings`](polyraft::backup::RestoreOptions::topic_settings).
 ///
 /// A cluster takes the backup's defaults only with a `__kafka_cluster` that is new to it, and only if it has no other topics.
-/// Otherwise it keeps its own, and a restored topic gets the retention that it had from the backup's, if that is longer.
+/// Otherwise it keeps its own, and a restored topic without a retention of its own gets the one that it had, if that is longer.
 pub fn restored_settings(
     saved: &Registry,
     present: &Registry,
@@ -34,23 +34,27 @@ pub fn restored_settings(
     }
     let topics = restored.iter().filter(|topic| topic.kind() == PARTITION_KIND).map(|topic| {
         let current = present.topic_by_id(topic.id()).unwrap_or(topic);
-        let mut longer = longer_retentions(then, now);
-        longer.retain(|name, _| {
-            [topic, current].iter().all(|it| !it.config().settings.contains_key(name))
-        });
-        (topic.id(), longer)
+        (topic.id(), longer_retentions((topic, then), (current, now)))
     });
     topics.chain(new_holder.map(|id| (id, replacing(then, now)))).collect()
 }
 
-/// The retentions that keep more under the defaults `then` than `now`.
-fn longer_retentions(then: ClusterDefaults<'_>, now: ClusterDefaults<'_>) -> Settings {
+/// The retentions that a topic inherits `now`, and that kept more `then`.
+fn longer_retentions(
+    then: (&Topic, ClusterDefaults<'_>),
+    now: (&Topic, ClusterDefaults<'_>),
+) -> Settings {
     let longer = |setting: &Setting| {
-        let [then, now] =
-            [then, now].map(|it| it.for_topics(setting).map_or(setting.default, |it| it.1));
+        let inherited = |defaults| {
+            ClusterDefaults::for_topics(defaults, setting).map_or(setting.default, |it| it.1)
+        };
+        if setting.stored(now.0.config()).is_some() {
+            return None;
+        }
+        let then = setting.stored(then.0.config()).unwrap_or_else(|| inherited(then.1).to_owned());
         // A negative number means "no limit".
-        let kept = |value: &str| value.parse().unwrap_or(u64::MAX);
-        (kept(then) > kept(now)).then(|| (setting.name.to_owned(), then.to_owned()))
+        let kept = |value: &str| value.trim().parse().unwrap_or(u64::MAX);
+        (kept(&then) > kept(inherited(now.1))).then(|| (setting.name.to_owned(), then))
     };
     RETENTIONS.iter().filter_map(|name| longer(Setting::named(name).ok()?)).collect()
 }

@@ -240,10 +240,8 @@ def cluster(brokers: Brokers) -> None:
 def refusals(brokers: Brokers) -> None:
     if not brokers.is_polyraft:
         return
-    unknown = complaint(
-        brokers, "TopicCommand", f"--create --topic {unique('tools')} --config cleanup.policy=shred"
-    )
-    contains(unknown, "InvalidConfigurationException", "cleanup.policy")
+    too_many = complaint(brokers, "TopicCommand", f"--create --topic {unique('tools')} --config min.insync.replicas=7")
+    contains(too_many, "InvalidConfigurationException", "min.insync.replicas")
     load = f"--topic {unique('tools')} --num-records 1 --record-size 1 --throughput -1"
     contains(complaint(brokers, "ProducerPerformance", f"{load} --transactional-id t"), "TransactionalIdAuthorization")
     new_protocol = f"--topic {unique('tools')} --command-property group.protocol=consumer"

@@ -63,11 +63,13 @@ def check(rig: Rig) -> str:
     cluster.nodes[0].kill()
     write(old, "archive", 500)
     cluster.start()
-    consume(old, "current", len(read(old, "archive")), "earliest")
+    for group in ("connect-sink", "rewound"):
+        consume(old, group, len(read(old, "archive")), "earliest")
 
     eventually(lambda: equal(follow(list_behind), ""))
-    lags = r"^current +archive +\d+ +\d+ +\d+ +(\d+)"
-    eventually(lambda: equal(re.findall(lags, follow(show_groups), re.MULTILINE), ["0"] * PARTITIONS))
+    lags = r"^(?:connect-sink|rewound) +archive +\d+ +\d+ +\d+ +(\d+)"
+    eventually(lambda: equal(re.findall(lags, follow(show_groups), re.MULTILINE), ["0"] * 2 * PARTITIONS))
+    commit_first(old, "rewound")
     follow(stop)
 
     copied = {topic: read(old, topic) for topic in TOPICS}
@@ -78,8 +80,8 @@ def check(rig: Rig) -> str:
             require(read(new, topic) == records, f"{topic} has other records than the old one")
         equal(settings_of(new, topic), settings_of(old, topic))
     write(new, "archive", 10, prefix=b"moved")
-    equal({record[3] for record in consume(new, "current")}, {b"moved-%d" % number for number in range(10)})
-    for group in ("far-behind", "behind"):
+    equal({record[3] for record in consume(new, "connect-sink")}, {b"moved-%d" % number for number in range(10)})
+    for group in ("rewound", "far-behind", "behind"):
         unread, resumed = consume(old, group), consume(new, group)
         require(unread and all(record in resumed for record in unread), f"the group {group} has skipped records")
     again = len(resumed) - len(unread) - 10

@@ -14,8 +14,8 @@ from checks.rig import STEP_S, Rig, attempt, pip
 from cluster import require
 from tools import HERE, cached
 
-# The release whose versions of requests polyraft has. The tests ask for it.
-KAFKA_VERSION = "3.0"
+# The release that the client infers from polyraft's versions of requests. The tests ask for it.
+KAFKA_VERSION = "4.2"
 
 
 def check(rig: Rig) -> str:

@@ -15,13 +15,16 @@ import pytest
 from kafka import KafkaAdminClient, KafkaConsumer
 from kafka.admin import NewPartitions
 
-# The tests that need what polyraft refuses. Five more skip themselves: four need requests of Kafka 4 (DescribeQuorum,
-# DescribeTopicPartitions, ListConfigResources), and one needs a broker before 0.10.1.
+# The tests that need what polyraft refuses. One more needs a broker before 0.10.1, and skips itself.
 LEFT_OUT = {
     "test_transactional_producer_messages": "transactions",
     "test_transactional_producer_offsets": "transactions",
     "test_create_describe_delete_acls": "the ACL requests",
     "test_alter_replica_log_dirs": "AlterReplicaLogDirs, but a node has one data folder",
+    "test_describe_metadata_quorum": "DescribeQuorum",
+    "test_describe_topic_partitions": "DescribeTopicPartitions",
+    "test_describe_topic_partitions_pagination": "DescribeTopicPartitions",
+    "test_list_config_resources": "ListConfigResources",
 }
 
 SESSION_MS_MIN = 6000
@@ -58,13 +61,6 @@ def consumer(*topics: str, **settings: Any) -> Any:
     if settings.get("session_timeout_ms", SESSION_MS_MIN) < SESSION_MS_MIN:
         settings |= {"session_timeout_ms": SESSION_MS_MIN, "request_timeout_ms": SESSION_MS_MIN + 1000}
     return KafkaConsumer(*topics, **settings)
-
-
-@pytest.fixture(autouse=True)
-def settings_of_kafka_4(request: Any, monkeypatch: Any) -> None:
-    """This test has assertions for each release, and a broker describes its settings as Kafka 4 does."""
-    if request.node.name == "test_describe_configs_broker_resource_returns_configs":
-        monkeypatch.setattr(request.module, "env_kafka_version", lambda: (4, 0))
 
 
 def pytest_collection_modifyitems(items: list[Any]) -> None:

@@ -189,7 +189,7 @@ async fn write_responses(
     while let Some((pending, _turn)) = responses.recv().await {
         let written = async {
             let mut reply = pending.await?;
-            match &reply.large {
+            match &mut reply.large {
                 None => write(&mut writer, &mut reply.chunks).await?,
                 Some(large) => Box::pin(write_large(&mut writer, &mut reply.chunks, large)).await?,
             }
@@ -210,7 +210,7 @@ async fn write_responses(
 async fn write_large(
     writer: &mut (impl AsyncWrite + Unpin),
     chunks: &mut [Bytes],
-    large: &LargeBatch,
+    large: &mut LargeBatch,
 ) -> Result<(), End> {
     let place = chunks.iter().position(LargeBatch::is_placeholder).expect("it is not copied");
     write(writer, &mut chunks[..place]).await?;
@@ -222,7 +222,7 @@ async fn write_large(
             )
         };
         let piece = large.piece(at).await.map_err(|error| lost(&error.to_string()))?;
-        write(writer, &mut [piece.ok_or_else(|| lost("its segment was removed"))?]).await?;
+        write(writer, &mut [piece.ok_or_else(|| lost("it was removed or compacted"))?]).await?;
     }
     write(writer, &mut chunks[place + 1..]).await
 }

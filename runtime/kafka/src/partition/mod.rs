@@ -145,8 +145,7 @@ impl Partition {
                 Ok(self.read_bytes(place, 0, bytes).await?.into())
             }
             Found::Larger(place, bytes) => {
-                let large = LargeBatch { partition: self.clone(), place, bytes };
-                let large = Box::pin(large.checked()).await?;
+                let large = Box::pin(LargeBatch::checked(self.clone(), place, bytes)).await?;
                 Ok(Records {
                     bytes: large.as_ref().map(LargeBatch::placeholder).unwrap_or_default(),
                     large,

@@ -51,6 +51,11 @@ fn the_clusters_defaults_follow_a_restored_topic_and_keep_their_holder() {
     old.succeeds(1, &format!("cluster restore {backups} --replace --yes"), "");
     old.succeeds(1, "topic describe t --json", r#""retention.ms":"-1""#);
 
+    old.succeeds(1, &format!("cluster backup {backups}-own"), "");
+    old.succeeds(1, "topic alter t --unset retention.ms", "");
+    old.succeeds(1, &format!("cluster restore {backups}-own --group t --replace --yes"), "");
+    old.succeeds(1, "topic describe t --json", r#""retention.ms":"-1""#);
+
     let mut busy = Cluster::new();
     busy.start(1, &[1]);
     busy.succeeds(1, "kafka user set bob", "");

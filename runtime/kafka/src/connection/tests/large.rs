@@ -51,15 +51,26 @@ async fn consumers_that_read_nothing_keep_no_large_batch_from_another() {
 }
 
 #[tokio::test]
-async fn a_large_record_survives_compaction() {
-    let compacted =
-        |it| large(it).setting("cleanup.policy", "compact").setting("max.compaction.lag.ms", "500");
-    let brokers = Brokers::start(1, false, compacted).await;
-    let (mut client, value) = (brokers.lead(1, 0).await, vec![3; TEN_MIB]);
-    for (key, value) in [(b"a", &b"old"[..]), (b"b", &value), (b"a", b"new")] {
-        client.produce(1, keyed_batch(Codec::None, &[(1, Some(key), Some(value))])).await.unwrap();
+async fn a_large_record_survives_compaction_also_while_it_is_read() {
+    let brokers = Brokers::start(1, false, large).await;
+    let (mut client, value) = (brokers.lead(1, 0).await, vec![3; 15 << 20]);
+    let written = [(b"a", &b"old"[..]), (b"b", &value), (b"a", b"new")]
+        .map(|(key, value)| keyed_batch(Codec::None, &[(1, Some(key), Some(value))]));
+    for batch in &written {
+        client.produce(1, batch.clone()).await.unwrap();
     }
-    until(async || client.fetch(0, 1).await.ok().filter(|it| *it == [1])).await;
-    let written = keyed_batch(Codec::None, &[(1, Some(b"b"), Some(&value))]);
-    assert!(client.first_batch(0).await[16..] == written[16..]);
+    let mut slow = brokers.connect(1).await;
+    slow.send(&fetch(&[1], 1)).await;
+    slow.0.readable().await.unwrap();
+
+    let topic = brokers.broker(1).topic("t").unwrap();
+    let mut config = topic.config().clone();
+    config.settings.insert("cleanup.policy".into(), "compact".into());
+    config.settings.insert("max.compaction.lag.ms".into(), "500".into());
+    brokers.broker(1).node.alter_topic(topic.id(), topic.epoch(), config).await.unwrap();
+    let group = brokers.partition(1, 0).await;
+    until(async || group.read_file(0, 0, 1).await.unwrap().is_none().then_some(())).await;
+    assert!(client.first_batch(0).await[16..] == written[1][16..]);
+    let answer = slow.receive::<FetchRequest>().await.responses.remove(0).partitions.remove(0);
+    assert!(answer.records.unwrap()[16..] == written[1][16..]);
 }
