@@ -8,7 +8,7 @@ set -euo pipefail
 
 readonly KINDS='copies in user space=__mem(move|cpy|set)
 copies in the kernel=copy_folio|copy_page|_copy_(to|from)_iter|rep_movs
-fresh pages=page_fault|clear_page|anonymous_page|mm_fault|from_freelist|alloc_[a-z_]*pages|memcg|mem_cgroup
+fresh pages=page_fault|clear_page|init_pages|post_alloc_hook|anonymous_page|mm_fault|from_freelist|alloc_[a-z_]*pages|memcg|mem_cgroup
 the allocator=] _?mi_
 checksums=crc
 encryption=ring_core|ring::

@@ -115,6 +115,9 @@ impl GroupAddrs {
 /// Between two checks whether a group's earlier actors are gone.
 const GONE_POLL: std::time::Duration = std::time::Duration::from_millis(1);
 
+/// After a read, a follower keeps what it appends to state files in the page cache for this long.
+const READERS_STAY_MS: u64 = 60_000;
+
 type StateCheck = tokio::sync::Mutex<Option<tokio::sync::oneshot::Receiver<StateVerdict>>>;
 /// A state's damage, if any; or why its machine cannot open it.
 pub(crate) type StateVerdict = Result<Option<String>, String>;
@@ -162,6 +165,8 @@ pub struct GroupCell {
     pub bypass: BypassSlot,
     /// The group's time, as this replica has applied it.
     time_ms: AtomicU64,
+    /// Until which of these times its state files count as being read.
+    readers_until_ms: AtomicU64,
     /// See [`ApplyStatus::publish_awaited_slice`].
     pub(crate) awaited_slice: AtomicU64,
     addrs: RwLock<Option<Arc<GroupAddrs>>>,
@@ -221,6 +226,7 @@ impl GroupCell {
             is_damaged: AtomicBool::new(false),
             bypass: BypassSlot::default(),
             time_ms: AtomicU64::new(0),
+            readers_until_ms: AtomicU64::new(0),
             awaited_slice: AtomicU64::new(0),
             addrs: RwLock::new(None),
             retired: RwLock::default(),
@@ -333,6 +339,12 @@ impl GroupCell {
     /// The group's time, as this replica has applied it.
     pub fn time_ms(&self) -> u64 {
         self.time_ms.load(Ordering::Relaxed)
+    }
+
+    /// A caller reads one of its state files, and is expected to come back.
+    pub fn note_file_read(&self) {
+        self.readers_until_ms
+            .store(self.time_ms().saturating_add(READERS_STAY_MS), Ordering::Relaxed);
     }
 
     /// Follows the status.
@@ -505,6 +517,11 @@ impl ApplyStatus for GroupCell {
 
     fn stays_despite(&self, damage: &StorageError) -> bool {
         self.tolerates(damage)
+    }
+
+    fn has_file_readers(&self) -> bool {
+        self.time_ms() < self.readers_until_ms.load(Ordering::Relaxed)
+            || self.with_status(|status| status.role == Role::Leader)
     }
 
     fn add_busy_time(&self, time: Duration) {

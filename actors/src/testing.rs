@@ -318,6 +318,7 @@ impl GroupState for FakeState {
             applied: self.applied.0,
             applied_term: self.applied.1,
             writes: Arc::new(std::mem::take(&mut self.active)),
+            is_unread: false,
         })
     }
 

@@ -44,12 +44,21 @@ pub struct FileWrite {
     pub pieces: Vec<Bytes>,
 }
 
+impl FileWrite {
+    /// The offset after its last byte.
+    pub fn end(&self) -> u64 {
+        self.offset + self.pieces.iter().map(|piece| piece.len() as u64).sum::<u64>()
+    }
+}
+
 /// A disk with folders of files. Every call may block, and returns the system's error.
 #[allow(clippy::missing_errors_doc)]
 pub trait FileStore: fmt::Debug + Send + Sync {
     /// Makes all `writes` durable, with the names of new files. After an error any part of them may be written.
     /// A file that is missing, or ends before its write's offset, is an error.
     fn write(&self, writes: &[FileWrite]) -> io::Result<()>;
+    /// Lets the page cache drop a file to which `appended` was just written. It is only advice.
+    fn evict(&self, _folder: Folder, _file: u64, _appended: Range<u64>) {}
     /// Replaces bytes of a file, durably and under all of its names. A short or missing file gets zeros before them.
     /// Without it, no block is repaired.
     fn overwrite(

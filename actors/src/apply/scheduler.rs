@@ -26,8 +26,7 @@ use actix::Recipient;
 use polyraft_core::apply::executor::{self, ApplyFault, Executor};
 use polyraft_core::error::{ProposeError, ReadError};
 use polyraft_core::ids::{GroupId, Incarnation, LogIndex};
-use polyraft_core::ports::GroupState;
-use polyraft_core::ports::StorageError;
+use polyraft_core::ports::{GroupState, StateFlush, StorageError};
 use polyraft_core::prefetch;
 
 use crate::apply::backlog::{Backlog, Queries};
@@ -72,6 +71,11 @@ pub trait ApplyStatus: Send + Sync + 'static {
     /// Publishes damage that a query has met, and returns whether the replica stays in service. By default it does not.
     fn stays_despite(&self, _damage: &StorageError) -> bool {
         false
+    }
+
+    /// Whether what is appended to its state files is likely to be read on this node soon. By default it is.
+    fn has_file_readers(&self) -> bool {
+        true
     }
 
     /// Adds the time of one slice to the machine's busy time.
@@ -546,6 +550,7 @@ impl<C: ApplyStatus> Work<C> {
 
     fn submit_flush(&self) {
         if let (Some(apply_ports), Some(flush)) = (&self.apply_ports, self.flush.to_submit()) {
+            let flush = StateFlush { is_unread: !apply_ports.cell.has_file_readers(), ..flush };
             deliver_fact(&apply_ports.flusher, Flush { flush, done: apply_ports.flushed.clone() });
         }
     }

@@ -36,6 +36,22 @@ fn a_status_does_not_undo_what_a_worker_has_published() {
     assert_eq!(cell.status().applied, LogIndex::new(7));
 }
 
+#[test]
+fn state_files_stay_cached_on_a_leader_and_for_a_while_after_a_read() {
+    let identity = GroupIdentity { name: "g".into(), replica: ReplicaId::new(101) };
+    let status = initial_status(GroupId::new(1), &identity, Configuration::default());
+    let cell = GroupCell::new(status.clone());
+    cell.publish_time(1_000);
+    assert!(!cell.has_file_readers());
+    cell.note_file_read();
+    cell.publish_time(999 + READERS_STAY_MS);
+    assert!(cell.has_file_readers());
+    cell.publish_time(1_000 + READERS_STAY_MS);
+    assert!(!cell.has_file_readers());
+    cell.publish(GroupStatus { role: Role::Leader, ..status }, &ApplyProgress::default());
+    assert!(cell.has_file_readers());
+}
+
 /// Goal: a restart names the actor that died first. Method: the deaths of one incarnation, in the
 /// order in which they are reported, and one of the next.
 #[test]

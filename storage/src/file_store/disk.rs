@@ -24,6 +24,8 @@ const OPEN_TRIES: usize = 100;
 const OPEN_PAUSE: Duration = Duration::from_millis(50);
 /// Buffers that one system call takes (`IOV_MAX` of Linux and macOS).
 const VECTORS_MAX: usize = 1024;
+/// The largest page size of any platform.
+const PAGE_BYTES_MAX: u64 = 64 << 10;
 
 /// The state files below one directory, which is made with the first of them.
 #[derive(Debug)]
@@ -194,6 +196,16 @@ impl FileStore for DiskFiles {
             files.collect::<io::Result<Vec<_>>>()?.iter().try_for_each(File::sync_data)?;
         }
         sync_all(changed)
+    }
+
+    fn evict(&self, folder: Folder, file: u64, appended: Range<u64>) {
+        // The next append would have to read the last page again.
+        let end = appended.end / PAGE_BYTES_MAX * PAGE_BYTES_MAX;
+        if end > appended.start
+            && let Ok(file) = File::open(self.path(folder, file))
+        {
+            platform::evict(&file, 0..end);
+        }
     }
 
     fn overwrite(&self, folder: Folder, file: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {

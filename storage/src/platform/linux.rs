@@ -59,6 +59,11 @@ pub(crate) fn can_allocate(file: &File) -> bool {
 
 /// Starts the writeback without waiting for it. Dirty pages stay in the cache.
 pub(crate) fn start_writeback(file: &File, bytes: Range<u64>) {
+    evict(file, bytes);
+}
+
+/// Drops the clean pages of `bytes` from the cache, and starts the writeback of the others.
+pub(crate) fn evict(file: &File, bytes: Range<u64>) {
     let length = NonZeroU64::new(bytes.end - bytes.start);
     let _ = rustix::fs::fadvise(file, bytes.start, length, Advice::DontNeed);
 }

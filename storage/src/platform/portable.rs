@@ -46,6 +46,9 @@ pub(crate) fn can_allocate(_file: &File) -> bool {
 /// The sync that follows does all the writing.
 pub(crate) fn start_writeback(_file: &File, _bytes: Range<u64>) {}
 
+/// The system alone decides what it caches.
+pub(crate) fn evict(_file: &File, _bytes: Range<u64>) {}
+
 /// Copy-on-write stays on, so a full disk may show in the commit only.
 pub(crate) fn overwrite_in_place(_directory: &Path) {}
 

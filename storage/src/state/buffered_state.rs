@@ -281,7 +281,8 @@ impl<T: TableStore> GroupState for BufferedState<T> {
             return None;
         }
         let writes = Arc::new(self.active.freeze());
-        let flush = StateFlush { group: self.group, applied, applied_term, writes };
+        let flush =
+            StateFlush { group: self.group, applied, applied_term, writes, is_unread: false };
         self.frozen_applied = applied;
         self.unflushed.freeze();
         self.frozen = Some(flush.clone());
@@ -291,7 +292,10 @@ impl<T: TableStore> GroupState for BufferedState<T> {
     fn unflushed(&self) -> Option<(LogIndex, StateFlush)> {
         let (applied, applied_term) = self.applied;
         let writes = Arc::new(self.active.writes().clone());
-        Some((self.frozen_applied, StateFlush { group: self.group, applied, applied_term, writes }))
+        Some((
+            self.frozen_applied,
+            StateFlush { group: self.group, applied, applied_term, writes, is_unread: false },
+        ))
     }
 
     fn flushed(&mut self) {

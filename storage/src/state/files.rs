@@ -120,8 +120,8 @@ impl<T: TableStore> TableStateStore<T> {
     /// Makes the pieces of flushes durable that the table does not have yet.
     pub(super) fn write_files(&self, flushes: &[StateFlush]) -> Result<(), StorageError> {
         let (first, last) = (piece_key(0, 0), piece_key(u64::MAX, u64::MAX));
-        let mut writes = Vec::new();
-        for StateFlush { group, applied, writes: rows, .. } in flushes {
+        let (mut writes, mut unread) = (Vec::new(), Vec::new());
+        for StateFlush { group, applied, writes: rows, is_unread, .. } in flushes {
             let pieces = rows.range::<[u8], _>((Included(&first[..]), Included(&last[..])));
             let pieces = pieces.filter_map(|(key, piece)| piece_of(key).zip(piece.as_ref()));
             let mut own = writes_of(folder(*group, self.groups.placement(*group).side), pieces);
@@ -129,6 +129,8 @@ impl<T: TableStore> TableStateStore<T> {
             let is_done =
                 |row| matches!(row, Ok(AppliedRow::Applied { index, .. }) if index >= *applied);
             if !own.is_empty() && !is_done(applied_row::load(&self.table.read()?, *group)) {
+                let written = own.iter().filter(|_| *is_unread);
+                unread.extend(written.map(|it| (it.folder, it.file, it.offset..it.end())));
                 writes.append(&mut own);
             }
         }
@@ -137,14 +139,14 @@ impl<T: TableStore> TableStateStore<T> {
                 self.poisoning(|| self.set_aside(write.folder, write.file))?;
             }
             self.bridge_gap(write)?;
-            let bytes = || write.pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
-            let has_first_checksum =
-                write.offset < BLOCK_BYTES && write.offset + bytes() >= BLOCK_BYTES;
+            let has_first_checksum = write.offset < BLOCK_BYTES && write.end() >= BLOCK_BYTES;
             if has_first_checksum {
                 self.expect_masked_row(write.folder.group)?;
             }
         }
-        self.write_durably(writes)
+        self.write_durably(writes)?;
+        unread.into_iter().for_each(|(folder, file, range)| self.files.evict(folder, file, range));
+        Ok(())
     }
 
     /// Lets an append go on although its file is short or missing, and reports the gap.

@@ -190,7 +190,7 @@ impl<T: TableStore> TableStateStore<T> {
 
     /// Writes the next part of `flush`, once those are gone that a crash has left of another one.
     fn write_part(&self, flush: &StateFlush, bytes_max: usize) -> Result<bool, StorageError> {
-        let StateFlush { group, applied: index, applied_term: term, ref writes } = *flush;
+        let StateFlush { group, applied: index, applied_term: term, ref writes, .. } = *flush;
         let last = self.part((group, None), true)?;
         let (mut number, mut after) = (0, Bound::Unbounded);
         if let Some(Part { key, stored, .. }) = &last {

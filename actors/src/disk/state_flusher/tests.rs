@@ -25,6 +25,7 @@ fn flush(group: u64, applied: u64, done: &Recipient<Flushed>) -> Flush {
         applied: LogIndex::new(applied),
         applied_term: Term::new(1),
         writes: Arc::default(),
+        is_unread: false,
     };
     Flush { flush, done: done.clone() }
 }

@@ -153,7 +153,7 @@ impl Import {
         keys.clone().try_for_each(|key| state.delete(&key))?;
         state.set_applied(applied, applied_term);
         let writes = Arc::new(keys.map(|key| (key, None)).collect());
-        Ok((state, StateFlush { group, applied, applied_term, writes }))
+        Ok((state, StateFlush { group, applied, applied_term, writes, is_unread: false }))
     }
 
     fn fill(

@@ -235,4 +235,6 @@ pub struct StateFlush {
     pub applied_term: Term,
     /// Key to value, or `None` for a deletion; ascending by key.
     pub writes: Arc<std::collections::BTreeMap<BufferedKey, Option<Bytes>>>,
+    /// Whether the state files that it appends to may leave the page cache, because nobody is likely to read them here.
+    pub is_unread: bool,
 }

@@ -256,6 +256,7 @@ impl SnapshotSender {
                 applied,
                 applied_term,
                 writes: Default::default(),
+                is_unread: false,
             });
             self.begin_pass(group, durable.as_ref(), store)?;
         }

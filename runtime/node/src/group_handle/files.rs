@@ -98,6 +98,7 @@ impl GroupHandle {
             (bytes_max.min(STATE_VALUE_BYTES_MAX), ReadError::TimedOut { group, deadline });
         let durable = match self.files.as_ref().and_then(Weak::upgrade).filter(|_| self.is_here()) {
             Some(files) => {
+                self.group.cell().inspect(|cell| cell.note_file_read());
                 let block = Block::new(file, position / DATA_BYTES);
                 let checked = timeout(deadline, self.check_is_own(&files, block)).await;
                 checked.map_err(|_| timed_out.clone())??;

@@ -131,6 +131,7 @@ impl<F: Fn(NodeId, Event<'_>) + Send + Sync> StoreHooks for Hooks<F> {
                 applied,
                 applied_term,
                 writes: Arc::new(rows.collect()),
+                is_unread: false,
             }])?;
         }
         let mut chunk = chunk.clone();

@@ -96,7 +96,7 @@ impl Store {
         });
         let applied = LogIndex::new(self.applied.get() + 1);
         let writes = std::sync::Arc::new(writes.collect());
-        StateFlush { group: GROUP, applied, applied_term: Term::new(1), writes }
+        StateFlush { group: GROUP, applied, applied_term: Term::new(1), writes, is_unread: false }
     }
 
     fn flush(&self, flush: &StateFlush, sender: &mut SnapshotSender) {
