@@ -140,7 +140,7 @@ async fn attempts(
         };
         if is_repeated {
             // The first attempt may be what the last one was refused for.
-            if let Command::DeleteTopic(topic, _) = command
+            if let Command::DeleteTopic(topic, _) | Command::DeleteRestoredTopic(topic, _) = command
                 && prepared(parts, why)
                     .await
                     .is_ok_and(|registry| registry.topic_by_id(topic).is_none())

@@ -610,6 +610,8 @@ pub struct Counts {
     /// when the registry itself was last recovered, from cluster version 14 on
     #[prost(uint64, tag = "10")]
     pub recovered_ms: u64,
+    #[prost(fixed64, tag = "11")]
+    pub restored_names: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Node {
@@ -882,6 +884,8 @@ pub struct TopicUpdate {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteTopic {
+    #[prost(bool, tag = "3")]
+    pub is_restored: bool,
     #[prost(bytes = "bytes", tag = "1")]
     pub id: ::prost::bytes::Bytes,
     #[prost(uint64, tag = "2")]

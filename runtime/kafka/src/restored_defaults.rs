@@ -1,4 +1,4 @@
-//! What a restore does about the cluster's defaults.
+//! Restored defaults: the settings that a restore adds where the backup's defaults for topics differ from the cluster's.
 //!
 //! Promise: it shortens no topic's retention by a default, whether the topic is restored or not.
 

@@ -46,7 +46,7 @@ pub struct KafkaSettings {
         serialize_with = "config_text::duration::serialize"
     )]
     pub group_initial_delay: Duration,
-    /// Memory for the keys of one pass of compaction, 27 bytes each; at least 1 MiB. Default: 128 MiB, or a sixteenth of the node's.
+    /// Memory for compaction. One pass takes a key for each 36 bytes; at least 1 MiB. Default: 128 MiB, or a sixteenth of the node's.
     #[serde(default, deserialize_with = "cleaner_bytes")]
     pub cleaner_memory_bytes: Option<u64>,
     /// What compaction writes on this node in a second, at least 1 MiB. It reads up to eight times as much. Default 16 MiB.

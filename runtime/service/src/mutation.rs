@@ -37,6 +37,8 @@ pub enum Mutation {
     IndexedByOwnOffset,
     /// Kafka: compaction drops an empty batch at the log's end.
     LastBatchDropped,
+    /// Kafka: the id of a deleted topic finds the newest topic.
+    OldIdReachesNewTopic,
     /// etcd: a node that leads again goes on with the deadlines that its leases had.
     LeaseTermIgnored,
     /// etcd: a watcher that is one revision behind does not catch up.

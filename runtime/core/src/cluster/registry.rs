@@ -339,6 +339,8 @@ pub enum Command {
     PutTopics(Vec<TopicUpdate>),
     /// Deletes a topic that has this epoch. Needs cluster version 6.
     DeleteTopic(TopicId, u64),
+    /// The same for a topic whose terms have jumped. From cluster version 15 on, later topics of its name learn of that.
+    DeleteRestoredTopic(TopicId, u64),
     /// Needs cluster version 6.
     Layout(Box<LayoutCommand>),
     /// Decides about the commands that a group's replicas [hold](super::skip). Needs cluster version 7.
@@ -381,7 +383,9 @@ impl Command {
                 | LayoutCommand::ForgetRestore(_) => WITH_MOMENTS,
                 _ => WITH_TOPICS,
             },
-            Self::PutTopics(_) | Self::DeleteTopic(..) => WITH_TOPICS,
+            Self::PutTopics(_) | Self::DeleteTopic(..) | Self::DeleteRestoredTopic(..) => {
+                WITH_TOPICS
+            }
             Self::DecideSkip { .. } => WITH_SESSIONS,
             Self::Restore(_) | Self::NoteBackup(_) => WITH_BACKUPS,
             _ => WITH_REGISTRY,
@@ -424,6 +428,8 @@ pub struct Registry {
     pub(crate) replan: u64,
     /// The highest epoch of any deleted topic.
     deleted_epoch: u64,
+    /// For each restored topic that was deleted, a bit that its name selects.
+    restored_names: u64,
     backed_up_ms: u64,
     recovered_ms: u64,
     /// The last data directories of each node that recoveries have given up.
@@ -626,6 +632,7 @@ impl Registry {
             }
             Command::PutTopics(updates) => self.put_topics(updates)?,
             Command::DeleteTopic(topic, epoch) => self.delete_topic(topic, epoch)?,
+            Command::DeleteRestoredTopic(topic, epoch) => self.delete_restored(topic, epoch)?,
             Command::Layout(command) => return Ok(added(self.carry_out_layout(*command)?)),
             Command::Restore(restoration) => return Ok(added(Some(self.restore(*restoration)?))),
             Command::Recover(recovery) => self.recover(*recovery),

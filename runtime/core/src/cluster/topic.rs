@@ -28,6 +28,8 @@ pub const KEY_PARTITIONS_SETTING: &str = "polyraft.key.partitions";
 const PREFIX: &str = "__t/";
 /// Marks an id that has a time.
 const DATED: u32 = 0xDA7E_D1D5;
+/// The bit of that mark which is flipped if the topic follows a restored one.
+const FOLLOWS_RESTORED: u128 = 1 << 32;
 
 /// A topic's random id. It prints as 32 hexadecimal digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -55,8 +57,22 @@ impl TopicId {
     /// When the topic was created, in seconds since the Unix epoch. `None` for one from before cluster version 15, or with an id
     /// that a restore has changed. It is the same on all replicas.
     pub const fn created_s(self) -> Option<u32> {
-        let date = (self.0 >> 64) as u64 ^ self.0 as u64;
-        if (date >> 32) as u32 == DATED { Some(date as u32) } else { None }
+        if self.mark() | 1 == DATED { Some((self.0 >> 64 ^ self.0) as u32) } else { None }
+    }
+
+    /// Whether an earlier topic of its name may have been restored or recovered, and so had the clock's milliseconds as its terms.
+    #[doc(hidden)]
+    pub const fn follows_restored(self) -> bool {
+        self.mark() == DATED ^ 1
+    }
+
+    /// The same id, which [follows a restored topic](Self::follows_restored) if it has a time.
+    pub(crate) const fn after_restored(self) -> Self {
+        if self.mark() == DATED { Self(self.0 ^ FOLLOWS_RESTORED) } else { self }
+    }
+
+    const fn mark(self) -> u32 {
+        (self.0 >> 96 ^ self.0 >> 32) as u32
     }
 }
 

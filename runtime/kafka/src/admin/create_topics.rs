@@ -51,7 +51,7 @@ pub async fn create_topics(
         consume_budget().await;
         topics.push(match outcome {
             Ok((id, partitions, config)) => {
-                succeeded(asked.name, id, partitions, (&registry, &config))
+                succeeded(asked.name, id, partitions, &config, &registry)
             }
             Err(failure) => failed(asked.name, failure),
         });
@@ -143,7 +143,8 @@ fn succeeded(
     name: String,
     topic_id: u128,
     partitions: u32,
-    (registry, config): (&Registry, &TopicConfig),
+    config: &TopicConfig,
+    registry: &Registry,
 ) -> CreatableTopicResult {
     let configs = topic_entries(registry, config).map(|entry| CreatableTopicConfigs {
         name: entry.name.to_owned(),

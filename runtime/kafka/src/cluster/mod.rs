@@ -106,12 +106,16 @@ pub struct Cluster {
 ///
 /// It counts from the second of the topic's creation. Clients ignore an epoch below one that they know, also after a topic was
 /// made again. A restore sets terms to the clock's milliseconds, which 31 bits cannot hold: from then on an epoch stands for 4,096
-/// terms, and each restore raises it.
+/// terms, and each restore raises it. A topic that follows a restored one counts as restored at its creation.
 pub fn leader_epoch(topic: TopicId, term: Term) -> i32 {
     const EXACT: u64 = 1 << 30;
     const YEAR_2026_S: u32 = 1_767_225_600;
-    let first = u64::from(topic.created_s().map_or(0, |it| it.saturating_sub(YEAR_2026_S)));
+    let created_s = topic.created_s().unwrap_or(0);
+    let first = u64::from(created_s.saturating_sub(YEAR_2026_S));
     let epoch = match term.get() {
+        term @ ..EXACT if topic.follows_restored() => {
+            EXACT + ((1_000 * u64::from(created_s) + term) >> 12)
+        }
         term @ ..EXACT => (first.min(EXACT - (1 << 24)) + term).min(EXACT),
         term => EXACT + (term >> 12),
     };

@@ -3,6 +3,7 @@
 //! Promise: an id never finds a later topic of the same name, and no key finds a topic of another kind.
 
 use polyraft::{Registry, Topic, TopicId};
+use polyraft_service::mutation::Mutation;
 
 use super::PARTITION_KIND;
 use crate::protocol::ErrorCode;
@@ -22,6 +23,9 @@ impl<'a> TopicKey<'a> {
     pub fn find(self, registry: &Registry) -> Option<&Topic> {
         let topic = match self {
             Self::Name(name) => registry.topic(name),
+            Self::Id(_) if Mutation::OldIdReachesNewTopic.is_on() => {
+                registry.topics().max_by_key(|topic| topic.epoch())
+            }
             Self::Id(id) => registry.topic_by_id(TopicId::new(id)),
         };
         topic.filter(|topic| topic.kind() == PARTITION_KIND)

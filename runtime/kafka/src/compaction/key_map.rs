@@ -64,9 +64,4 @@ mod tests {
         assert!(map.put(&[0], 500));
         assert_eq!(map.get(&[0]), Some(500));
     }
-
-    #[test]
-    fn the_default_memory_holds_five_million_keys() {
-        assert!(KeyMap::new(u64::MAX, 128 << 20).room > 5_000_000);
-    }
 }

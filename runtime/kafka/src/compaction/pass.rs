@@ -140,7 +140,8 @@ impl Pass<'_> {
     async fn map(&mut self, plan: &Plan) -> Result<Arc<Filter>, Stopped> {
         let memory_bytes = self.cluster.settings.cleaner_memory_bytes.map(|it| it as usize);
         let default = || memory::part(&self.cluster.node, 16, MEMORY_BYTES_DEFAULT);
-        let mut filter = Filter::new(plan, memory_bytes.unwrap_or_else(default));
+        // The rest is for the batches that are read, and for survivors until they are flushed.
+        let mut filter = Filter::new(plan, memory_bytes.unwrap_or_else(default) / 4 * 3);
         let mut offset = plan.dirty_from;
         while offset < filter.checkpoint.limit {
             // After retention the place is in a later segment, or there is none.

@@ -1,5 +1,7 @@
 //! The plan and the filter, without a cluster.
 
+mod stops;
+
 use std::ops::ControlFlow;
 
 use super::filter::Filter;

@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout_at};
 use super::hints::Hints;
 use super::read_ahead::{self, ReadAhead, Wanted};
 use super::{Logs, Replica, all_of, code_of_read, known_in, topic};
-use crate::cluster::{Broker, Cluster, TopicKey};
+use crate::cluster::{Cluster, TopicKey};
 use crate::metrics::METERS;
 use crate::partition::{
     Answer, LargeBatch, Partition, Place, Query, Records, Waiter, offset_after,
@@ -117,17 +117,12 @@ impl Logs {
         for FetchableTopicResponse { topic, topic_id, partitions } in &mut response.responses {
             let topic = TopicKey::of(version >= WITH_IDS, topic, *topic_id);
             for answer in partitions {
-                let (partition, code) = ((topic, answer.partition_index), answer.error_code);
-                if let Some((leader_id, leader_epoch)) =
-                    hints.leader(&self.cluster, partition, code)
-                {
-                    answer.current_leader = LeaderIdAndEpoch { leader_id, leader_epoch };
-                }
+                let (index, code) = (answer.partition_index, answer.error_code);
+                answer.current_leader =
+                    hints.leader(&self.cluster, topic, index, code).unwrap_or_default();
             }
         }
-        let endpoint =
-            |Broker { id, host, port, rack }| NodeEndpoint { node_id: id, host, port, rack };
-        response.node_endpoints = hints.into_brokers().map(endpoint).collect();
+        response.node_endpoints = hints.into_endpoints();
     }
 
     async fn gather(

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use crate::cluster::{Broker, Cluster, TopicKey};
 use crate::protocol::ErrorCode;
+use crate::protocol::leader_hint::{LeaderIdAndEpoch, NodeEndpoint};
 
 /// The hints of one response.
 #[derive(Default)]
@@ -15,28 +16,32 @@ pub struct Hints {
 }
 
 impl Hints {
-    /// The id and the epoch of the leader, for a partition that is answered with `code`. `None` unless another broker leads.
+    /// The leader, for a partition that is answered with `code`. `None` unless another broker leads.
     pub fn leader(
         &mut self,
         cluster: &Cluster,
-        (topic, index): (TopicKey<'_>, i32),
+        topic: TopicKey<'_>,
+        index: i32,
         code: ErrorCode,
-    ) -> Option<(i32, i32)> {
+    ) -> Option<LeaderIdAndEpoch> {
         if !matches!(code, ErrorCode::NOT_LEADER_OR_FOLLOWER | ErrorCode::FENCED_LEADER_EPOCH) {
             return None;
         }
         let (node, registry) = (&cluster.node, cluster.node.metadata());
         let group = node.partition(topic.find(&registry)?, index.try_into().ok()?)?;
-        let (leader, epoch) = cluster.leader(&group)?;
+        let (leader, leader_epoch) = cluster.leader(&group)?;
         // A batch that the leader itself refuses must come again after a pause.
         if leader == node.id() && code == ErrorCode::NOT_LEADER_OR_FOLLOWER {
             return None;
         }
         let broker = cluster.broker(leader)?;
-        Some((self.brokers.entry(broker.id).or_insert(broker).id, epoch))
+        let leader_id = self.brokers.entry(broker.id).or_insert(broker).id;
+        Some(LeaderIdAndEpoch { leader_id, leader_epoch })
     }
 
-    pub fn into_brokers(self) -> impl Iterator<Item = Broker> {
-        self.brokers.into_values()
+    pub fn into_endpoints(self) -> Vec<NodeEndpoint> {
+        let endpoint =
+            |Broker { id, host, port, rack }| NodeEndpoint { node_id: id, host, port, rack };
+        self.brokers.into_values().map(endpoint).collect()
     }
 }

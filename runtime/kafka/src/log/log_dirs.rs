@@ -51,6 +51,7 @@ impl Logs {
             topics: topics.collect(),
             total_bytes: node.disk_bytes().and_then(|it| it.try_into().ok()).unwrap_or(-1),
             usable_bytes: node.room_bytes().try_into().unwrap_or(-1),
+            is_cordoned: false,
         };
         DescribeLogDirsResponse { results: vec![result], ..Default::default() }
     }

@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::hints::Hints;
 use super::order::{OpenBatch, ProduceOrder};
 use super::{Logs, Replica, code_of_proposal, deadline, known_in, topic};
-use crate::cluster::{Broker, Cluster, TopicKey};
+use crate::cluster::{Cluster, TopicKey};
 use crate::metrics::METERS;
 use crate::partition::{AppendMode, ConnectionId, IN_FLIGHT_BYTES_MAX, Outcome, Query, Roll, Tail};
 use crate::protocol::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
@@ -70,15 +70,22 @@ pub struct Source<'a> {
     pub is_contended: &'a (dyn Fn() -> bool + Sync),
 }
 
+/// What a request asks for all of its batches.
+#[derive(Clone, Copy)]
+struct Terms {
+    version: i16,
+    acks: i16,
+    /// When the request was read.
+    began: Instant,
+    deadline: Duration,
+}
+
 /// What the partitions of one topic in a request have in common.
 struct Target<'a> {
     topic: &'a Topic,
     settings: TopicSettings,
     rules: Rules,
-    acks: i16,
-    /// When the request was read.
-    began: Instant,
-    deadline: Duration,
+    terms: Terms,
 }
 
 fn refusal(code: ErrorCode, message: impl Into<String>) -> Invalid {
@@ -96,15 +103,15 @@ impl Logs {
     ) -> impl Future<Output = ProduceResponse> + Send + use<> {
         let (registry, is_current) = self.registry_for(caller, &request).await;
         let refused = refusal_of(&request, version);
-        let terms = (request.acks, deadline(request.timeout_ms), Instant::now());
+        let (acks, deadline) = (request.acks, deadline(request.timeout_ms));
+        let terms = Terms { version, acks, began: Instant::now(), deadline };
         let mut checked_bytes = 0;
         let mut topics = Vec::with_capacity(request.topic_data.len());
         for TopicProduceData { name, partition_data } in request.topic_data {
             let may = |name: &str| caller.may(Right::Write, Resource::Topic(name));
             let found = topic(&registry, TopicKey::Name(&name), may);
             let found = refused.clone().map_or(found.map_err(|code| refusal(code, "")), Err);
-            let target =
-                found.map(|it| Target::new((&registry, it), version, terms, self.cluster.now_ms()));
+            let target = found.map(|it| Target::new(&registry, it, terms, self.cluster.now_ms()));
             let mut partitions = Vec::with_capacity(partition_data.len());
             for PartitionProduceData { index, records } in partition_data {
                 let batch = records.unwrap_or_default();
@@ -167,10 +174,10 @@ impl Logs {
         (source, open): (&mut Source<'_>, &OpenBatch),
     ) -> Submitted {
         let replica = self.leader(target.topic, index, -1).map_err(|code| refusal(code, ""));
-        if !(-1..=1).contains(&target.acks)
+        if !(-1..=1).contains(&target.terms.acks)
             && (0..target.topic.partitions() as i32).contains(&index)
         {
-            let rule = format!("acks = {}: must be 0, 1 or -1", target.acks);
+            let rule = format!("acks = {}: must be 0, 1 or -1", target.terms.acks);
             return Err(refusal(ErrorCode::INVALID_REQUIRED_ACKS, rule));
         }
         let replica = replica?;
@@ -197,7 +204,7 @@ impl Logs {
             true => self.submit_stamped(&replica, batch, submit).await?,
             false => submit(&batch),
         };
-        let (cluster, group, began) = (self.cluster.clone(), group.id(), target.began);
+        let (cluster, group, began) = (self.cluster.clone(), group.id(), target.terms.began);
         // A task of its own returns the room even if the client reads no answers.
         Ok(tokio::spawn(async move {
             let applied = tokio::select! {
@@ -349,27 +356,23 @@ impl Logs {
 }
 
 impl<'a> Target<'a> {
-    fn new(
-        (registry, topic): (&Registry, &'a Topic),
-        version: i16,
-        (acks, deadline, began): (i16, Duration, Instant),
-        now_ms: u64,
-    ) -> Self {
+    fn new(registry: &Registry, topic: &'a Topic, terms: Terms, now_ms: u64) -> Self {
         let (settings, now) = (TopicSettings::of(registry, topic), now_ms as i64);
         let rules = Rules {
-            produce_version: version,
+            produce_version: terms.version,
             timestamps: now.saturating_sub_unsigned(settings.timestamp_before_max_ms)
                 ..=now.saturating_add_unsigned(settings.timestamp_after_max_ms),
             log_append_time: settings.log_append_time.then_some(now),
             inflated_bytes_max: 0,
             needs_keys: settings.compaction.is_some(),
         };
-        Self { topic, settings, rules, acks, began, deadline }
+        Self { topic, settings, rules, terms }
     }
 
     /// Returns when the request may wait for room no longer.
     async fn end_of_wait(&self, is_contended: &(dyn Fn() -> bool + Sync)) {
-        let (end, mut next) = (self.began + self.deadline, self.began + CONTENDED_WAIT_MAX);
+        let (end, mut next) =
+            (self.terms.began + self.terms.deadline, self.terms.began + CONTENDED_WAIT_MAX);
         loop {
             sleep_until(next.min(end)).await;
             if next >= end || is_contended() {
@@ -380,7 +383,7 @@ impl<'a> Target<'a> {
     }
 
     fn handle(&self, group: &GroupHandle) -> GroupHandle {
-        match (self.acks == -1, group.with_deadline(self.deadline)) {
+        match (self.terms.acks == -1, group.with_deadline(self.terms.deadline)) {
             (true, group) if self.settings.ack == Ack::Quorum => group,
             (true, group) => group.with_ack(self.settings.ack),
             (false, group) => group.without_topic_minimum(),
@@ -473,20 +476,16 @@ async fn response(
             // It counts as answered only with its whole request.
             answered.push(open);
             let mut answer = appended.unwrap_or_else(|it| failure(it, version));
-            let partition = (TopicKey::Name(&name), index);
-            if is_idempotent
-                && let Some((leader_id, leader_epoch)) =
-                    hints.leader(&cluster, partition, answer.error_code)
-            {
-                answer.current_leader = LeaderIdAndEpoch { leader_id, leader_epoch };
+            if is_idempotent {
+                let leader =
+                    hints.leader(&cluster, TopicKey::Name(&name), index, answer.error_code);
+                answer.current_leader = leader.unwrap_or_default();
             }
             partition_responses.push(PartitionProduceResponse { index, ..answer });
         }
         responses.push(TopicProduceResponse { name, partition_responses });
     }
-    let endpoint = |Broker { id, host, port, rack }| NodeEndpoint { node_id: id, host, port, rack };
-    let node_endpoints = hints.into_brokers().map(endpoint).collect();
-    ProduceResponse { responses, throttle_time_ms: 0, node_endpoints }
+    ProduceResponse { responses, throttle_time_ms: 0, node_endpoints: hints.into_endpoints() }
 }
 
 fn failure(Invalid { code, message, record }: Invalid, version: i16) -> PartitionProduceResponse {

@@ -48,10 +48,10 @@ pub struct Records {
     pub large: Option<LargeBatch>,
 }
 
-/// What a read has found within its limit.
+/// The result of a read that has a limit in bytes.
 enum Found {
     Batches(Bytes),
-    /// The first batch is beyond it. It has this place and size.
+    /// The place and the size of a first batch that is larger than the limit.
     Larger(Place, usize),
 }
 

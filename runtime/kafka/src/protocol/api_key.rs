@@ -75,7 +75,7 @@ api_keys! {
     OffsetForLeaderEpoch = 23, 2..=4, Some(4);
     DescribeConfigs = 32, 1..=4, Some(4);
     AlterConfigs = 33, 0..=2, Some(2);
-    DescribeLogDirs = 35, 1..=4, Some(2);
+    DescribeLogDirs = 35, 1..=5, Some(2);
     SaslAuthenticate = 36, 0..=2, Some(2);
     CreatePartitions = 37, 0..=3, Some(2);
     DeleteGroups = 42, 0..=2, Some(2);

@@ -15,6 +15,9 @@ use crate::group_handle::GroupHandle;
 use crate::metadata_watch::MetadataWatch;
 use crate::node::Node;
 
+/// Elections never reach this term. A restore or a recovery goes on at the clock's milliseconds, which are beyond it.
+const JUMPED_TERM_MIN: u64 = 1 << 30;
+
 impl Node {
     /// Creates a topic, and places its partitions. [`Node::partition`] has handles for them at once, whose first calls wait
     /// until the replicas have started.
@@ -66,7 +69,10 @@ impl Node {
             self.random(),
             id,
         )?;
-        self.put_topics(|_| Ok(drafts.clone())).await
+        self.put_topics(|registry| {
+            Ok(drafts.iter().map(|it| it.clone().following(registry)).collect())
+        })
+        .await
     }
 
     /// Adds all of these partitions to a topic that has this epoch, or none. Their indexes, up to 10,000, must continue the
@@ -163,7 +169,16 @@ impl Node {
     /// See [`Node::create_topic`].
     pub async fn delete_topic(&self, topic: TopicId, epoch: u64) -> Result<(), MetadataError> {
         let delete = |registry: &Registry| {
-            registry.topic_at(topic, epoch).map(|_| Command::DeleteTopic(topic, epoch))
+            let has_jumped = |group| {
+                registry.restored_from(group).0 != 0
+                    || self.leadership(group).is_some_and(|led| led.term.get() >= JUMPED_TERM_MIN)
+            };
+            let found = registry.topic_at(topic, epoch)?;
+            let mut groups = (0..found.partitions()).filter_map(|it| registry.partition(found, it));
+            Ok(match groups.any(has_jumped) {
+                true => Command::DeleteRestoredTopic(topic, epoch),
+                false => Command::DeleteTopic(topic, epoch),
+            })
         };
         metadata_calls::commit_unplanned(self.parts(), delete).await.map(drop)
     }

@@ -156,6 +156,7 @@ impl Sabotage {
         Self::Service(ServiceMutation::TombstonesAgeFromAppend),
         Self::Service(ServiceMutation::IndexedByOwnOffset),
         Self::Service(ServiceMutation::LastBatchDropped),
+        Self::Service(ServiceMutation::OldIdReachesNewTopic),
     ];
 
     const OF_ETCD: &[Self] = &[

@@ -131,8 +131,10 @@ fn command_to_proto(command: &Command) -> Kind {
         Command::PutTopics(updates) => Kind::PutTopics(proto::PutTopics {
             updates: updates.iter().map(layouts::update_to_proto).collect(),
         }),
-        &Command::DeleteTopic(topic, epoch) => {
-            Kind::DeleteTopic(proto::DeleteTopic { id: layouts::topic_id_to_proto(topic), epoch })
+        &Command::DeleteTopic(topic, epoch) | &Command::DeleteRestoredTopic(topic, epoch) => {
+            let id = layouts::topic_id_to_proto(topic);
+            let is_restored = matches!(command, Command::DeleteRestoredTopic(..));
+            Kind::DeleteTopic(proto::DeleteTopic { id, epoch, is_restored })
         }
         Command::Layout(command) => Kind::ChangeLayout(layouts::command_to_proto(command)),
         Command::Restore(it) => Kind::Restore(disasters::restoration_to_proto(it)),
@@ -273,6 +275,9 @@ fn group_command(kind: Kind) -> Result<Command, CodecError> {
         Kind::PutTopics(raw) => Command::PutTopics(
             raw.updates.into_iter().map(layouts::update_from_proto).collect::<Result<_, _>>()?,
         ),
+        Kind::DeleteTopic(raw) if raw.is_restored => {
+            Command::DeleteRestoredTopic(layouts::topic_id_from_proto(&raw.id)?, raw.epoch)
+        }
         Kind::DeleteTopic(raw) => {
             Command::DeleteTopic(layouts::topic_id_from_proto(&raw.id)?, raw.epoch)
         }
@@ -477,6 +482,7 @@ fn counts(registry: &Registry) -> proto::Counts {
         backed_up_ms: registry.backed_up_ms,
         sum: None,
         recovered_ms: registry.recovered_ms,
+        restored_names: registry.restored_names,
     }
 }
 
@@ -487,7 +493,7 @@ fn set_counts(registry: &mut Registry, raw: proto::Counts) {
     registry.raised_to = raw.version;
     (registry.is_paused, registry.replan) = (raw.is_paused, raw.replan);
     (registry.deleted_epoch, registry.backed_up_ms) = (raw.deleted_epoch, raw.backed_up_ms);
-    registry.recovered_ms = raw.recovered_ms;
+    (registry.recovered_ms, registry.restored_names) = (raw.recovered_ms, raw.restored_names);
 }
 
 pub(super) fn encode_counts(registry: &Registry, sum: Option<u64>) -> Bytes {

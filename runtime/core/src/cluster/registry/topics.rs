@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use super::{
     Command, Layout, MetadataError, OpenChange, Placement, Refusal, Registry, Rule, codec,
 };
+use crate::cluster::cluster_version::WITH_DATED_IDS;
 use crate::cluster::placement::{Assignment, PlacementError, Spread, is_plain_name};
 use crate::cluster::planner::{self, Cluster, Request};
 use crate::cluster::topic::{
@@ -70,6 +71,15 @@ impl TopicDraft {
             Self::grow(&topic, added, request)
         };
         specs.into_iter().map(draft).collect()
+    }
+
+    /// A new topic whose id says whether it [follows a restored one](TopicId::follows_restored).
+    #[must_use]
+    pub fn following(mut self, registry: &Registry) -> Self {
+        if registry.restored_names & bit_of(&self.topic.name) != 0 {
+            self.topic.id = self.topic.id.after_restored();
+        }
+        self
     }
 
     /// `topic` with further partitions.
@@ -423,4 +433,18 @@ impl Registry {
         self.finish_leaving();
         Ok(())
     }
+
+    pub(super) fn delete_restored(&mut self, id: TopicId, epoch: u64) -> Result<(), Refusal> {
+        let bit = self.topic_by_id(id).map_or(0, |topic| bit_of(&topic.name));
+        self.delete_topic(id, epoch)?;
+        if self.version() >= WITH_DATED_IDS {
+            self.restored_names |= bit;
+        }
+        Ok(())
+    }
+}
+
+/// A name's bit among `restored_names`. Names share them, so the registry does not grow with the topics that it has had.
+fn bit_of(name: &str) -> u64 {
+    1 << (crate::crc::of(name.as_bytes()) % u64::BITS)
 }

@@ -98,8 +98,8 @@ impl Fetch<'_> {
         let coordinator = self.coordinators.find_once(group, &mut self.found).await?;
         let current = self.current.get_or_init(|| self.coordinators.current_registry()).await;
         match topics {
-            Some(topics) => self.named((&coordinator, group), current, topics).await,
-            None => self.all((&coordinator, group), current).await,
+            Some(topics) => self.named(&coordinator, group, current, topics).await,
+            None => self.all(&coordinator, group, current).await,
         }
     }
 
@@ -109,7 +109,8 @@ impl Fetch<'_> {
 
     async fn named(
         &self,
-        (coordinator, group): (&Coordinator, &str),
+        coordinator: &Coordinator,
+        group: &str,
         current: &Current,
         topics: &[OffsetFetchRequestTopics],
     ) -> Result<Topics, ErrorCode> {
@@ -143,7 +144,8 @@ impl Fetch<'_> {
 
     async fn all(
         &self,
-        (coordinator, group): (&Coordinator, &str),
+        coordinator: &Coordinator,
+        group: &str,
         current: &Current,
     ) -> Result<Topics, ErrorCode> {
         let (mut by_topic, mut after) = (BTreeMap::<_, Vec<_>>::new(), None);

@@ -57,6 +57,7 @@ api! {
             topics: Vec<DescribeLogDirsTopic>,
             total_bytes: i64 [4..] = -1,
             usable_bytes: i64 [4..] = -1,
+            is_cordoned: bool [5..],
         }
         DescribeLogDirsTopic {
             name: String,

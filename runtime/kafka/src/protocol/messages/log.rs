@@ -1,5 +1,26 @@
 //! Writing, reading and trimming the records of partitions.
 
+/// The parts of responses that tell of a new leader.
+pub mod leader_hint {
+    use crate::protocol::declaration::prelude::*;
+
+    message! {
+        test, all(), LeaderIdAndEpoch {
+            leader_id: i32 = -1,
+            leader_epoch: i32 = -1,
+        }
+    }
+
+    message! {
+        test, all(), NodeEndpoint {
+            node_id: i32,
+            host: String,
+            port: i32,
+            rack: Option<String>,
+        }
+    }
+}
+
 api! {
     /// Versions 0 to 2 are declared only so that they can be answered with an error.
     produce: Produce
@@ -25,7 +46,7 @@ api! {
         ProduceResponse {
             responses: Vec<TopicProduceResponse>,
             throttle_time_ms: i32 [1..],
-            node_endpoints: Vec<NodeEndpoint> [10..] as tag 0,
+            node_endpoints: Vec<super::leader_hint::NodeEndpoint> [10..] as tag 0,
         }
         TopicProduceResponse {
             name: String,
@@ -39,21 +60,11 @@ api! {
             log_start_offset: i64 [5..] = -1,
             record_errors: Vec<BatchIndexAndErrorMessage> [8..],
             error_message: Option<String> [8..],
-            current_leader: LeaderIdAndEpoch [10..] as tag 0,
+            current_leader: super::leader_hint::LeaderIdAndEpoch [10..] as tag 0,
         }
         BatchIndexAndErrorMessage {
             batch_index: i32,
             batch_index_error_message: Option<String>,
-        }
-        LeaderIdAndEpoch {
-            leader_id: i32 = -1,
-            leader_epoch: i32 = -1,
-        }
-        NodeEndpoint {
-            node_id: i32,
-            host: String,
-            port: i32,
-            rack: Option<String>,
         }
     }
 }
@@ -122,7 +133,7 @@ api! {
             error_code: ErrorCode [7..],
             session_id: i32 [7..],
             responses: Vec<FetchableTopicResponse>,
-            node_endpoints: Vec<NodeEndpoint> [16..] as tag 0,
+            node_endpoints: Vec<super::leader_hint::NodeEndpoint> [16..] as tag 0,
         }
         FetchableTopicResponse {
             topic: String [..=12],
@@ -135,7 +146,7 @@ api! {
             high_watermark: i64,
             last_stable_offset: i64 = -1,
             log_start_offset: i64 [5..] = -1,
-            current_leader: LeaderIdAndEpoch [12..] as tag 1,
+            current_leader: super::leader_hint::LeaderIdAndEpoch [12..] as tag 1,
             aborted_transactions: Option<Vec<AbortedTransaction>> = empty(),
             preferred_read_replica: i32 [11..] = -1,
             records: Option<Bytes> = empty(),
@@ -143,16 +154,6 @@ api! {
         AbortedTransaction {
             producer_id: i64,
             first_offset: i64,
-        }
-        LeaderIdAndEpoch {
-            leader_id: i32 = -1,
-            leader_epoch: i32 = -1,
-        }
-        NodeEndpoint {
-            node_id: i32,
-            host: String,
-            port: i32,
-            rack: Option<String>,
         }
     }
 }

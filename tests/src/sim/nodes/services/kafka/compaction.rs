@@ -1,10 +1,12 @@
 //! A compacted topic: one writer, and readers that read it from its start again and again.
 //!
-//! Between the short faults, one node's segments are damaged and a backup is taken. In the end that is restored, and written to.
+//! Between the short faults, one node's segments are damaged and a backup is taken. In the end that is restored, written to,
+//! and replaced by a new topic of its name.
 //! Only what clients fetch is judged, since a wrong cleaner damages all replicas alike.
 
 mod disasters;
 mod history;
+mod successor;
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -39,7 +41,7 @@ const RESUMED_FOR: Duration = Duration::from_secs(8);
 /// So low that a segment takes several commands, and faults meet passes.
 const CLEANER_BYTES_PER_SECOND: u64 = 8 << 10;
 /// A map of 60 keys, which is often full, or a large one.
-const CLEANER_MEMORY_BYTES: [u64; 2] = [1_600, 1 << 20];
+const CLEANER_MEMORY_BYTES: [u64; 2] = [2_160, 1 << 20];
 /// A segment may go between a fetch's lookup and its read, but not this often in a row.
 const EMPTY_FETCHES_MAX: u32 = 10;
 /// The place of the last offset delta in a batch's header.
@@ -84,7 +86,6 @@ impl Simulated for Compaction {
         let (shared, api) = (&self.kafka.shared, world.node(NodeId::new(1)).api.clone());
         // With `delete`, segments that are far apart in time are not merged.
         let policy = world.dice.pick(&["compact", "compact,delete"]);
-        self.history.borrow_mut().trusts_clocks = fault_of(world.run.seed) != Fault::WrongStamp;
         let spec = TopicSpec::new(TOPIC, PARTITION_KIND)
             .setting("retention.ms", YEAR_MS.to_string())
             .voters(world.running().len() as u8)
@@ -119,11 +120,25 @@ impl Simulated for Compaction {
         self.disasters.damage_segment(world);
     }
 
-    fn on_lasting_fault(&mut self, _: NodeId, _: NodeId) {}
+    fn on_lasting_fault(&mut self, _: NodeId, _: NodeId) {
+        if fault_of(self.kafka.shared.clients.seed) == Fault::WrongStamp {
+            self.history.borrow_mut().clocks_jumped = Some(Instant::now());
+        }
+    }
 
     async fn check(&mut self, world: &mut World) {
         self.await_compacted().await;
-        let Some(saved_end) = self.disasters.restore(world).await else { return };
+        if let Some(saved_end) = self.disasters.restore(world).await {
+            self.resume(saved_end).await;
+            self.await_compacted().await;
+        }
+        successor::check(&self.kafka.shared, world).await;
+    }
+}
+
+impl Compaction {
+    /// Writes to a restored log, which must reach `saved_end`.
+    async fn resume(&self, saved_end: i64) {
         let shared = &self.kafka.shared;
         let mut link = Link::new(shared.clone(), USER, shared.clients.any_node());
         let end = loop {
@@ -135,17 +150,19 @@ impl Simulated for Compaction {
         self.history.borrow_mut().restored(end);
         let until = Instant::now() + RESUMED_FOR;
         write(shared.clone(), self.history.clone(), || Instant::now() >= until).await;
-        self.await_compacted().await;
     }
-}
 
-impl Compaction {
-    /// In the end the log has the last value of each key, and nothing else, unless its time is a month ahead.
+    /// In the end the log has the last value of each key, and nothing else. If its time is a month ahead, only later records make it age.
     async fn await_compacted(&self) {
-        let mut reader = Reader::new(&self.kafka.shared, &self.history);
-        let trusts_clocks = self.history.borrow().trusts_clocks;
-        while reader.read_all(None).await != self.history.borrow().live_offsets() && trusts_clocks {
+        let shared = &self.kafka.shared;
+        let mut reader = Reader::new(shared, &self.history);
+        let (live, end) = (self.history.borrow().live_offsets(), self.history.borrow().end());
+        let is_compacted = |offset: &i64| *offset >= end || live.binary_search(offset).is_ok();
+        while !reader.read_all(None).await.iter().all(is_compacted) {
             self.history.borrow().check();
+            if self.history.borrow().clocks_jumped.is_some() {
+                write(shared.clone(), self.history.clone(), || true).await;
+            }
             sleep(10 * RETRY_PAUSE).await;
         }
         self.history.borrow().check();

@@ -16,8 +16,8 @@ const CLOCK_ERROR: Duration = Duration::from_secs(5);
 pub struct History {
     /// The topic's `min.compaction.lag.ms`.
     pub lag: Duration,
-    /// False if all of them jump: nothing can then be known of ages.
-    pub trusts_clocks: bool,
+    /// When all clocks were a month ahead for a moment. Nothing is known of the age of earlier records.
+    pub clocks_jumped: Option<Instant>,
     /// By offset.
     records: Vec<Written>,
     acknowledged: usize,
@@ -38,7 +38,7 @@ impl History {
     pub fn new(lag_s: u64) -> Self {
         Self {
             lag: Duration::from_secs(lag_s),
-            trusts_clocks: true,
+            clocks_jumped: None,
             records: Vec::new(),
             acknowledged: 0,
             jump: i64::MAX..i64::MAX,
@@ -117,8 +117,9 @@ impl History {
         for (offset, record) in self.records.iter().enumerate() {
             let Some(missed) = record.first_missed else { continue };
             let age = missed - record.sent;
+            let has_any_age = Some(record.sent) <= self.clocks_jumped;
             assert!(
-                age + CLOCK_ERROR >= self.lag || !self.trusts_clocks,
+                age + CLOCK_ERROR >= self.lag || has_any_age,
                 "offset {offset} goes after {age:?}"
             );
             let of_key = |it: &&Written| it.key == record.key;
@@ -135,7 +136,7 @@ impl History {
             let is_ripe =
                 alone_since.is_some_and(|it| missed + CLOCK_ERROR >= it + TOMBSTONES_KEPT);
             assert!(
-                is_ripe || !self.trusts_clocks,
+                is_ripe || has_any_age,
                 "a reader may miss the deletion of key {}, at {offset}",
                 record.key
             );
