@@ -3,7 +3,7 @@
 
 updates  5 GiB of updates to 100,000 keys, while leaders are killed. The partition must end within three times the live data
          and two segments, on every node.
-keys     5 million keys, each written twice. The partition must shrink while no node grows by more than twice the cleaner's memory.
+keys     5 million keys, each written twice. The partition must shrink while no node grows by more than the cleaner's memory.
 
 After each, librdkafka must read the last value of every key, and the replicas must be equal.
 """
@@ -124,7 +124,7 @@ def many_keys(cluster: Cluster, is_small: bool) -> None:
 
     took = wait_for("half of the records to go", has_shrunk, WAIT_S, 0.2)
     say(f"compacted in {took:.0f} s; a node grew by {mebibytes([grown])} at most")
-    require(grown <= 2 * CLEANER_BYTES, "a node has grown by too much")
+    require(grown <= CLEANER_BYTES, "a node has grown by too much")
     found = check_table(cluster, 2 * keys, keys, size)
     require(found == keys, f"{found} records are left of {keys} keys")
 

@@ -1,6 +1,7 @@
 """Stateful applications with their default settings, on three nodes of which each is killed in turn.
 
-Each is stopped, loses its local state, and must go on from its compacted topics. Those are compacted first.
+Each is stopped, loses its local state, and must go on from its compacted topics: once with their own settings,
+and once after compaction was forced.
 """
 
 import contextlib
@@ -29,6 +30,7 @@ from tools import HERE, application_jars, cached, java_tool
 APPLICATIONS = HERE / "applications"
 WORDS = [f"word{number}" for number in range(50)]
 PARTITIONS = 3
+DEFAULT_PROFILE = "lan"
 
 
 def check(rig: Rig) -> str:
@@ -36,7 +38,7 @@ def check(rig: Rig) -> str:
 
 
 def streams(rig: Rig) -> None:
-    cluster, home = rig.polyraft(3), rig.folder / "streams"
+    cluster, home = rig.polyraft(3, DEFAULT_PROFILE), rig.folder / "streams"
     settings = rig.folder / "streams.properties"
     settings.write_text(f"bootstrap.servers={cluster.bootstrap}\nstate.dir={home}\n")
     command = java_tool("org.apache.kafka.streams.examples.wordcount.WordCountDemo", [str(settings)], with_applications=True)
@@ -54,7 +56,7 @@ def faust(rig: Rig) -> None:
 def count_in_python(rig: Rig, name: str) -> None:
     requirements = APPLICATIONS / "requirements.txt"
     packages = cached("applications", [requirements], lambda it: pip("install", "--target", it, "-r", requirements))
-    cluster, topics = rig.polyraft(3), ("words", "counts")
+    cluster, topics = rig.polyraft(3, DEFAULT_PROFILE), ("words", "counts")
     program = [sys.executable, "-B", str(APPLICATIONS / f"{name}_counts.py"), cluster.bootstrap, *topics]
     count_words(cluster, ["env", f"PYTHONPATH={packages}", *program], rig.folder / name, topics, int)
 
@@ -87,13 +89,15 @@ def count_words(
             eventually(check_counts)
 
     count()
+    shutil.rmtree(home)
+    count()
     compact(cluster)
     shutil.rmtree(home)
     count()
 
 
 def connect(rig: Rig) -> None:
-    cluster, home = rig.polyraft(3), rig.folder / "connect"
+    cluster, home = rig.polyraft(3, DEFAULT_PROFILE), rig.folder / "connect"
     database_port, rest_port = free_ports(2, None)
     plugins = rig.folder / "plugins"
     shutil.copytree(application_jars(), plugins / "debezium", ignore=shutil.ignore_patterns("kafka-*", "connect-*"))
@@ -142,11 +146,13 @@ def connect(rig: Rig) -> None:
             eventually(check_changes)
             kill_each_node(cluster, insert)
             eventually(check_changes)
-        insert()
-        compact(cluster)
-        with running(command, home):
-            kill_each_node(cluster, insert)
-            eventually(check_changes)
+        for is_compacted in (False, True):
+            insert()
+            if is_compacted:
+                compact(cluster)
+            with running(command, home):
+                kill_each_node(cluster, insert)
+                eventually(check_changes)
 
 
 @contextlib.contextmanager

@@ -62,8 +62,8 @@ class Rig(contextlib.ExitStack):
             return Brokers(kafka.bootstrap, ids, self.folder, is_polyraft=False)
         return Brokers(self.polyraft(3).bootstrap, [1, 2, 3], self.folder, is_polyraft=True)
 
-    def polyraft(self, nodes: int, **kafka: object) -> Cluster:
-        """Starts a cluster with these keys of [server.kafka]."""
+    def polyraft(self, nodes: int, profile: str = "dev", **kafka: object) -> Cluster:
+        """Starts a cluster with these keys of [server.kafka]. The election timeout of `dev` outlasts a busy machine's stalls."""
         require(self.options.binary, "this check needs --binary")
         cluster = Cluster(
             self.options.binary,
@@ -71,8 +71,7 @@ class Rig(contextlib.ExitStack):
             nodes,
             base_port=self._take_ports(nodes * PORTS_PER_NODE),
             kafka=kafka,
-            # Its election timeout outlasts the stalls of a busy machine.
-            profile="dev",
+            profile=profile,
             labels={node: {"rack": f"r{node}"} for node in range(1, nodes + 1)},
         )
         self.clusters.append(self.enter_context(cluster))

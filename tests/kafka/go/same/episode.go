@@ -71,6 +71,10 @@ func (e *episode) run() {
 	e.prepare()
 	steps := [][]func(){e.logSteps(), e.logSteps(), e.groupSteps(), e.topicSteps()}
 	main := steps[e.seed%4]
+	if e.seed%defaultsEvery == 0 {
+		main = e.defaultsSteps()
+		defer func() { e.send(withoutDefaults()) }()
+	}
 	for range stepsPerEpisode {
 		if e.chance(85) {
 			pick(e, main...)()

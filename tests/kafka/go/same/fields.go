@@ -106,7 +106,7 @@ func (f *flattener) addList(path string, list reflect.Value, at place) {
 				key = f.scalar(name, field, at)
 			}
 		}
-		isOtherSetting := strings.HasSuffix(path, "Configs") && !slices.Contains(comparedSettings, key)
+		isOtherSetting := strings.HasSuffix(path, "Configs") && !slices.Contains(comparedSettings, key) && defaultValues[key] == nil
 		isOtherGroup := f.key == kmsg.ListGroups && key != f.episode.group.name
 		if isOtherSetting || isOtherGroup {
 			continue

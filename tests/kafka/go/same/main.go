@@ -56,19 +56,28 @@ func main() {
 	versions := commonVersions(addresses)
 	results := &report{agreed: map[string]bool{}, examples: map[string]string{}, counts: map[string]int{}}
 	seeds := make(chan uint64)
+	run := func(seed uint64) { newEpisode(seed, addresses, versions, results, *episodes == 1).run() }
 	var workers sync.WaitGroup
 	for range concurrentEpisodes {
 		workers.Go(func() {
 			for seed := range seeds {
-				newEpisode(seed, addresses, versions, results, *episodes == 1).run()
+				run(seed)
 			}
 		})
 	}
-	for at := range *episodes {
-		seeds <- *first + at
+	var alone []uint64
+	for seed := *first; seed < *first+*episodes; seed++ {
+		if seed%defaultsEvery == 0 {
+			alone = append(alone, seed)
+		} else {
+			seeds <- seed
+		}
 	}
 	close(seeds)
 	workers.Wait()
+	for _, seed := range alone {
+		run(seed)
+	}
 	results.print(*episodes)
 }
 
