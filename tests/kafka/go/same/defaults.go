@@ -35,6 +35,9 @@ func (e *episode) defaultsSteps() []func() {
 
 func (e *episode) clusterDefault() (string, *string) {
 	name := pick(e, comparedDefaults...)
+	if name == "num.partitions" || name == "default.replication.factor" {
+		e.note("numbers of new topics")
+	}
 	return name, new(pick(e, defaultValues[name]...))
 }
 
@@ -50,10 +53,16 @@ func (e *episode) alterDefaults() {
 }
 
 func (e *episode) replaceDefaults() {
-	request := versioned(e, withoutDefaults())
+	request := versioned(e, kmsg.NewPtrAlterConfigsRequest())
 	name, value := e.clusterDefault()
-	request.Resources[0].Configs = []kmsg.AlterConfigsRequestResourceConfig{{Name: name, Value: value}}
-	e.both(request)
+	e.both(request, func(s *side) {
+		configs := []kmsg.AlterConfigsRequestResourceConfig{{Name: name, Value: value}}
+		if s == e.sides[0] {
+			// Kafka sets this default by itself, and refuses its removal.
+			configs = append(configs, kmsg.AlterConfigsRequestResourceConfig{Name: "min.insync.replicas", Value: new("1")})
+		}
+		request.Resources = []kmsg.AlterConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeBroker, Configs: configs}}
+	})
 	e.settle()
 }
 
@@ -63,9 +72,14 @@ func (e *episode) describeDefaults() {
 	e.both(request)
 }
 
-// withoutDefaults returns the request that unsets all of them.
-func withoutDefaults() *kmsg.AlterConfigsRequest {
-	request := kmsg.NewPtrAlterConfigsRequest()
-	request.Resources = []kmsg.AlterConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeBroker}}
-	return request
+// unsetDefaults leaves both servers as the next episode expects them.
+func (e *episode) unsetDefaults() {
+	resource := kmsg.IncrementalAlterConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeBroker}
+	for _, name := range comparedDefaults {
+		resource.Configs = append(resource.Configs,
+			kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: name, Op: kmsg.IncrementalAlterConfigOpDelete})
+	}
+	request := kmsg.NewPtrIncrementalAlterConfigsRequest()
+	request.Resources = []kmsg.IncrementalAlterConfigsRequestResource{resource}
+	e.both(request)
 }

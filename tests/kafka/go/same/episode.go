@@ -73,7 +73,7 @@ func (e *episode) run() {
 	main := steps[e.seed%4]
 	if e.seed%defaultsEvery == 0 {
 		main = e.defaultsSteps()
-		defer func() { e.send(withoutDefaults()) }()
+		defer e.unsetDefaults()
 	}
 	for range stepsPerEpisode {
 		if e.chance(85) {

@@ -26,6 +26,10 @@ var intended = []struct{ api, note, field, kafka, polyraft, reason string }{
 		"Kafka may return a record that DeleteRecords has deleted."},
 	{"OffsetCommit", "", "ErrorCode", "GROUP_ID_NOT_FOUND", "ILLEGAL_GENERATION",
 		"As before version 9, so that the members of a group that a restore has lost join again."},
+	{"AlterConfigs", "numbers of new topics", "ErrorCode", "INVALID_REQUEST", "",
+		"They can be set for the cluster. Kafka takes them only from a broker's file."},
+	{"IncrementalAlterConfigs", "numbers of new topics", "ErrorCode", "INVALID_REQUEST", "",
+		"The same."},
 	{"DescribeGroups", "rebalancing", "MemberAssignment", "", `""`,
 		"During a rebalance no assignment is in force. Kafka 3 hides the old one too."},
 }
