@@ -64,6 +64,8 @@ const FAULTS: [Fault; 15] = [
 pub(super) trait Simulated {
     /// Of the topics that clients write to; empty for other groups.
     const KIND: &str;
+    /// Longest that [`Self::check`] takes.
+    const CHECK_MAX: Duration = CALM;
 
     fn new(clients: Rc<Clients>) -> Self;
 
@@ -138,7 +140,7 @@ pub(super) async fn play<S: Simulated>(run: Run) -> Report {
 
     play.clients.set_phase(Phase::Ending);
     play.until("clients end", |play| play.clients.have_ended()).await;
-    let checked = tokio::time::timeout(CALM, play.service.check(&mut play.world)).await;
+    let checked = tokio::time::timeout(S::CHECK_MAX, play.service.check(&mut play.world)).await;
     checked.expect("what is stored can be read");
     play.clients.add_to(play.world.end().await)
 }

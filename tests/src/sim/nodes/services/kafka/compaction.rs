@@ -56,6 +56,8 @@ pub struct Compaction {
 
 impl Simulated for Compaction {
     const KIND: &str = PARTITION_KIND;
+    /// It waits for compaction twice, and a log whose time is ahead ages at half speed.
+    const CHECK_MAX: Duration = Duration::from_secs(300);
 
     fn new(clients: Rc<Clients>) -> Self {
         let (memory_bytes, lag_s) =
@@ -128,11 +130,12 @@ impl Simulated for Compaction {
 
     async fn check(&mut self, world: &mut World) {
         self.await_compacted().await;
-        if let Some(saved_end) = self.disasters.restore(world).await {
+        let restored = self.disasters.restore(world).await;
+        if let Some(saved_end) = restored {
             self.resume(saved_end).await;
             self.await_compacted().await;
         }
-        successor::check(&self.kafka.shared, world).await;
+        successor::check(&self.kafka.shared, world, restored.is_some()).await;
     }
 }
 

@@ -19,8 +19,10 @@ use crate::sim::nodes::world::World;
 /// Of Metadata and Fetch: both have the ids of topics.
 const VERSION: i16 = 13;
 
-/// The new topic's epoch is not below the old one's, and the old id does not reach it.
-pub async fn check(shared: &Rc<Shared>, world: &mut World) {
+/// The old id does not reach the new topic, whose epoch is not below that of a restored one.
+///
+/// Other epochs count the seconds since 2026, which simulated clocks do not reach.
+pub async fn check(shared: &Rc<Shared>, world: &mut World, is_restored: bool) {
     let mut link = Link::new(shared.clone(), USER, shared.clients.any_node());
     let old = described(&mut link, |_| true).await;
     let [deleting, creating] = [(); 2].map(|()| world.any_running().api.clone());
@@ -32,7 +34,7 @@ pub async fn check(shared: &Rc<Shared>, world: &mut World) {
 
     let new = described(&mut link, |it| it.topic_id != old.topic_id).await;
     let [before, after] = [&old, &new].map(|it| it.partitions[0].leader_epoch);
-    assert!(after >= before, "the leader epoch falls from {before} to {after}");
+    assert!(after >= before || !is_restored, "the leader epoch falls from {before} to {after}");
     let asked = FetchTopic::default().with_partitions(vec![FetchPartition::default()]);
     let request = FetchRequest::default().with_topics(vec![asked.with_topic_id(old.topic_id)]);
     link.go_to(NodeId::new(new.partitions[0].leader_id.0 as u64));
