@@ -14,6 +14,7 @@ use super::{
     Registry, ReplicaRecord, ReplicaState, StoredGroup,
 };
 use crate::cluster::skip::CommandAt;
+use crate::cluster::topic::TopicId;
 use crate::entry::Member;
 use crate::ids::{GroupId, LogIndex, NodeId, ReplicaId};
 
@@ -77,8 +78,7 @@ fn command_to_proto(command: &Command) -> Kind {
             nodes: nodes.iter().map(|(node, address)| add_node(*node, address)).collect(),
         }),
         Command::AddNode { node, address } => Kind::AddNode(add_node(*node, address)),
-        Command::JoinNode { node, data, replaces } => {
-            let (data, replaces) = (*data, *replaces);
+        &Command::JoinNode { node, data, replaces } => {
             Kind::JoinNode(proto::JoinNode { node: node.get(), data, replaces })
         }
         Command::DrainNode { node, is_draining } => {
@@ -131,16 +131,19 @@ fn command_to_proto(command: &Command) -> Kind {
         Command::PutTopics(updates) => Kind::PutTopics(proto::PutTopics {
             updates: updates.iter().map(layouts::update_to_proto).collect(),
         }),
-        &Command::DeleteTopic(topic, epoch) | &Command::DeleteRestoredTopic(topic, epoch) => {
-            let id = layouts::topic_id_to_proto(topic);
-            let is_restored = matches!(command, Command::DeleteRestoredTopic(..));
-            Kind::DeleteTopic(proto::DeleteTopic { id, epoch, is_restored })
+        &Command::DeleteTopic(topic, epoch) => Kind::DeleteTopic(deletion(topic, epoch)),
+        &Command::DeleteRestoredTopic(topic, epoch) => {
+            Kind::DeleteTopic(proto::DeleteTopic { is_restored: true, ..deletion(topic, epoch) })
         }
         Command::Layout(command) => Kind::ChangeLayout(layouts::command_to_proto(command)),
         Command::Restore(it) => Kind::Restore(disasters::restoration_to_proto(it)),
         Command::Recover(it) => Kind::Recover(disasters::recovery_to_proto(it)),
         Command::NoteBackup(time_ms) => Kind::NoteBackup(*time_ms),
     }
+}
+
+fn deletion(topic: TopicId, epoch: u64) -> proto::DeleteTopic {
+    proto::DeleteTopic { id: layouts::topic_id_to_proto(topic), epoch, is_restored: false }
 }
 
 pub(crate) fn skip_to_proto(group: GroupId, generation: u64, at: Option<CommandAt>) -> proto::Skip {

@@ -5,6 +5,7 @@
 //! Promise: a command is checked whole, against the registry and against itself, before anything changes.
 
 use std::collections::BTreeSet;
+use std::ops::Bound::{Included, Unbounded};
 
 use super::{
     Command, Layout, MetadataError, OpenChange, Placement, Refusal, Registry, Rule, codec,
@@ -76,7 +77,8 @@ impl TopicDraft {
     /// A new topic whose id says whether it [follows a restored one](TopicId::follows_restored).
     #[must_use]
     pub fn following(mut self, registry: &Registry) -> Self {
-        if registry.restored_names & bit_of(&self.topic.name) != 0 {
+        if registry.restored_names & bit_of(&self.topic.name) != 0 || registry.may_lack_deletions()
+        {
             self.topic.id = self.topic.id.after_restored();
         }
         self
@@ -432,6 +434,15 @@ impl Registry {
         self.deleted_epoch = self.deleted_epoch.max(epoch);
         self.finish_leaving();
         Ok(())
+    }
+
+    /// Whether clients may know topics whose deletion this registry has not seen: it was recovered, or the cluster comes from a
+    /// backup, which brings the internal topics of its services.
+    fn may_lack_deletions(&self) -> bool {
+        let from_internal = self.index.topics.range::<str, _>((Included("__"), Unbounded));
+        let internal = from_internal.take_while(|(name, _)| name.starts_with("__"));
+        let mut groups = internal.filter_map(|(_, id)| self.partition(self.topics.get(id)?, 0));
+        self.recovered_ms != 0 || groups.any(|group| self.restored_from(group).0 != 0)
     }
 
     pub(super) fn delete_restored(&mut self, id: TopicId, epoch: u64) -> Result<(), Refusal> {

@@ -307,6 +307,31 @@ fn a_warning_names_topic_and_partition() {
     assert!(warnings[0].ends_with("on a dead node: group orders/0"), "{warnings:?}");
 }
 
+#[test]
+fn a_new_topic_follows_a_restored_one_of_its_name_or_any_that_a_backup_may_lack() {
+    let follows = |log: &Log, name| {
+        let drafts = TopicDraft::create(vec![spec(name)], 1, || TopicId::new(1 << 64).dated(1));
+        let draft = drafts.unwrap().remove(0).following(log.registry());
+        let Ok(Command::PutTopics(updates)) = command(log, &[draft], 3) else { panic!("{name}") };
+        updates[0].topic.id().follows_restored()
+    };
+    let mut log = labelled(&["a"; 3]);
+    let version = crate::cluster::cluster_version::WITH_DATED_IDS;
+    log.apply(&Command::RaiseVersion { version, nodes: ids(&[1, 2, 3]) }).unwrap();
+    let [deleted, internal] = ["t", "__own"].map(|name| create(&mut log, spec(name), 3));
+    log.apply(&Command::DeleteRestoredTopic(deleted.id(), deleted.epoch())).unwrap();
+    assert_eq!((follows(&log, "t"), follows(&log, "other")), (true, false));
+
+    let group = log.registry().partition(&internal, 0).unwrap();
+    let restoration = Restoration {
+        generation: log.group(group).generation,
+        running: ids(&[1, 2, 3]),
+        ..Restoration::of_partition(&internal, 0, 7)
+    };
+    log.apply(&Command::Restore(Box::new(restoration))).unwrap();
+    assert!(follows(&log, "other"));
+}
+
 const RECOVERED_MS: u64 = 1_800_000_000_000;
 
 /// Recovers without nodes 2 and 3. Node 1 has partition 2 of `topic`, which the registry does not know. Returns its group.
