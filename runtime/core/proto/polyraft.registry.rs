@@ -610,6 +610,7 @@ pub struct Counts {
     /// when the registry itself was last recovered, from cluster version 14 on
     #[prost(uint64, tag = "10")]
     pub recovered_ms: u64,
+    /// for each restored topic that was deleted, bit (CRC-32C of its name modulo 64); from cluster version 15 on
     #[prost(fixed64, tag = "11")]
     pub restored_names: u64,
 }
@@ -884,12 +885,13 @@ pub struct TopicUpdate {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteTopic {
-    #[prost(bool, tag = "3")]
-    pub is_restored: bool,
     #[prost(bytes = "bytes", tag = "1")]
     pub id: ::prost::bytes::Bytes,
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
+    /// its terms have jumped; ignored below cluster version 15
+    #[prost(bool, tag = "3")]
+    pub is_restored: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeLayout {

@@ -24,7 +24,7 @@ impl<'a> TopicKey<'a> {
         let topic = match self {
             Self::Name(name) => registry.topic(name),
             Self::Id(_) if Mutation::OldIdReachesNewTopic.is_on() => {
-                registry.topics().max_by_key(|topic| topic.epoch())
+                registry.topics().find(|topic| topic.kind() == PARTITION_KIND)
             }
             Self::Id(id) => registry.topic_by_id(TopicId::new(id)),
         };

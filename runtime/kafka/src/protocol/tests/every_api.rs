@@ -175,7 +175,9 @@ fn read_and_rewrite<M: Decodable + Encodable>(body: &Bytes, version: i16, case: 
 fn assert_same_fields(ours: &dyn Debug, theirs: &dyn Debug, case: &str) {
     let theirs = format!("{theirs:#?}");
     let mut lines = theirs.lines().map(with_plain_numbers);
-    for line in format!("{ours:#?}").lines().map(with_plain_numbers) {
+    let ours = format!("{ours:#?}");
+    // This field is of a version that the reference does not know.
+    for line in ours.lines().filter(|line| !line.contains("is_cordoned")).map(with_plain_numbers) {
         assert!(lines.any(|other| other == line), "{case}: no `{line}` in {theirs}");
     }
 }
