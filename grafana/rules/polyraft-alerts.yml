@@ -624,12 +624,12 @@ groups:
           description: 'A partition has needed a pass for {{ $value | humanizeDuration }}. Its replaced records keep their disk space.'
           runbook_url: https://runbooks.example/polyraft/PolyraftKafkaCompactionOverdue.md
       - alert: PolyraftKafkaConsumerLagGrowing
-        expr: node:polyraft_kafka_consumer_lag_max_records:growth_10m > 1000
+        expr: consumer_group:polyraft_kafka_consumer_lag_records:growth_10m > 1000
         for: 15m
         labels:
           severity: warning
         annotations:
-          summary: 'A consumer group at node {{ $labels.node }} of {{ $labels.cluster }} falls further behind'
+          summary: 'Consumer group {{ $labels.consumer_group }} at node {{ $labels.node }} of {{ $labels.cluster }} falls further behind'
           description: 'Its lag grew by {{ $value | humanize }} records or more in ten minutes. Retention may remove records that it has not read.'
           runbook_url: https://runbooks.example/polyraft/PolyraftKafkaConsumerLagGrowing.md
       - alert: PolyraftKafkaGroupsRebalancing

@@ -45,6 +45,10 @@ groups:
         expr: |
           min_over_time(polyraft_kafka_consumer_lag_max_records[5m])
             - max_over_time(polyraft_kafka_consumer_lag_max_records[5m] offset 15m)
+      - record: consumer_group:polyraft_kafka_consumer_lag_records:growth_10m
+        expr: |
+          min_over_time(polyraft_kafka_consumer_lag_records[5m])
+            - max_over_time(polyraft_kafka_consumer_lag_records[5m] offset 15m)
       # Errors that a producer cannot cure by finding the leader. The alerts on proposals watch timeouts and missing replicas.
       - record: cluster:polyraft_kafka_errors:refused_rate_5m
         expr: sum by (cluster, error) (rate(polyraft_kafka_errors_total{api="Produce", error=~"storage|invalid|denied|sequence|other"}[5m]))

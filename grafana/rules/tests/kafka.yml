@@ -65,21 +65,22 @@ tests:
               summary: 'Compaction is overdue on node 1 of demo'
               description: 'A partition has needed a pass for 1h 2m 0s. Its replaced records keep their disk space.'
               runbook_url: 'https://runbooks.example/polyraft/PolyraftKafkaCompactionOverdue.md'
-  # PolyraftKafkaConsumerLagGrowing: a lag that is large and steady, that jumps once, or that rises and falls does not count
+  # PolyraftKafkaConsumerLagGrowing: a lag that is large and steady, that jumps once, or that rises and falls does not count, and hides no other
   - interval: 1m
     input_series:
-      - {series: 'polyraft_kafka_consumer_lag_max_records{cluster="demo", node="1"}', values: '0x20 1000+1000x40'}
-      - {series: 'polyraft_kafka_consumer_lag_max_records{cluster="spare", node="1"}', values: '900000x60'}
-      - {series: 'polyraft_kafka_consumer_lag_max_records{cluster="spare", node="2"}', values: '0x20 900000x40'}
-      - {series: 'polyraft_kafka_consumer_lag_max_records{cluster="spare", node="3"}', values: '0+50000x7 0+50000x7 0+50000x7 0+50000x7 0+50000x7 0+50000x7 0+50000x7 0+50000x7'}
+      - {series: 'polyraft_kafka_consumer_lag_records{cluster="demo", node="1", consumer_group="billing"}', values: '0x20 1000+1000x40'}
+      - {series: 'polyraft_kafka_consumer_lag_records{cluster="demo", node="1", consumer_group="abandoned"}', values: '900000x60'}
+      - {series: 'polyraft_kafka_consumer_lag_records{consumer_group="a", cluster="spare", node="1"}', values: '900000x60'}
+      - {series: 'polyraft_kafka_consumer_lag_records{consumer_group="a", cluster="spare", node="2"}', values: '0x20 900000x40'}
+      - {series: 'polyraft_kafka_consumer_lag_records{consumer_group="a", cluster="spare", node="3"}', values: '0+50000x7 0+50000x7 0+50000x7 0+50000x7 0+50000x7 0+50000x7 0+50000x7 0+50000x7'}
     alert_rule_test:
       - {eval_time: 41m, alertname: PolyraftKafkaConsumerLagGrowing, exp_alerts: []}
       - eval_time: 42m
         alertname: PolyraftKafkaConsumerLagGrowing
         exp_alerts:
-          - exp_labels: {cluster: 'demo', node: '1', severity: 'warning'}
+          - exp_labels: {cluster: 'demo', node: '1', consumer_group: 'billing', severity: 'warning'}
             exp_annotations:
-              summary: 'A consumer group at node 1 of demo falls further behind'
+              summary: 'Consumer group billing at node 1 of demo falls further behind'
               description: 'Its lag grew by 10k records or more in ten minutes. Retention may remove records that it has not read.'
               runbook_url: 'https://runbooks.example/polyraft/PolyraftKafkaConsumerLagGrowing.md'
   # PolyraftKafkaGroupsRebalancing: the rebalances of a rollout do not count

@@ -1,5 +1,9 @@
 //! A client of the admin interface: one request over HTTP/1.0, the whole of what `polyraft status`,
 //! `polyraft groups` and `polyraft chaos` need.
+//!
+//! An address is `HOST:PORT`, or `https://HOST:PORT` once [`trust`] has named the authority.
+
+mod tls;
 
 use std::error::Error;
 use std::io::{self, ErrorKind};
@@ -13,8 +17,10 @@ use hyper::http::request::Builder;
 use hyper::http::response::Parts;
 use hyper::{Request, Version};
 use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
+pub use self::tls::{HTTPS, TrustError, trust};
 use crate::access_token::AccessToken;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -47,6 +53,15 @@ pub enum AdminError {
     NotHttp {
         /// The address asked.
         address: String,
+    },
+    /// No secure connection can be made, and another attempt would fail alike.
+    #[error("no TLS with {address}")]
+    Tls {
+        /// The address asked.
+        address: String,
+        /// Why.
+        #[source]
+        source: std::io::Error,
     },
     /// It answered with something other than success.
     #[error("{address} answered {status:?}")]
@@ -88,7 +103,11 @@ impl AdminError {
             }
             Self::NotHttp { .. } => Some(
                 "the etcd API has an address of its own: give that of server.admin_listen with \
-                 --admin HOST:PORT",
+                 --admin HOST:PORT, or https://HOST:PORT if the node has server.admin_tls",
+            ),
+            Self::Tls { .. } => Some(
+                "the node needs server.admin_tls, with a certificate for this host from the authority \
+                 in --ca-file FILE",
             ),
             Self::Status { .. } => match self.code()? {
                 "401" => {
@@ -221,6 +240,7 @@ async fn ask(
             let status = format!("{:?} {}{colon}{}", head.version, head.status, why.trim());
             Err(AdminError::Status { address, status })
         }
+        Ok(Err(source)) if tls::is_refusal(&source) => Err(AdminError::Tls { address, source }),
         Ok(Err(error)) if error.kind() == ErrorKind::InvalidData => {
             Err(AdminError::NotHttp { address })
         }
@@ -230,11 +250,22 @@ async fn ask(
 }
 
 async fn exchange(address: &str, head: Builder, body: Bytes) -> io::Result<(Parts, Bytes)> {
+    let secure = address.strip_prefix(HTTPS);
     // HTTP/1.0: the server does not keep the connection.
-    let request = head.version(Version::HTTP_10).header(HOST, address).body(Full::new(body));
-    let request = request.map_err(io::Error::other)?;
-    let stream = TokioIo::new(TcpStream::connect(address).await?);
-    let (mut sender, connection) = http1::handshake(stream).await.map_err(io_error)?;
+    let request = head.version(Version::HTTP_10).header(HOST, secure.unwrap_or(address));
+    let request = request.body(Full::new(body)).map_err(io::Error::other)?;
+    match secure {
+        Some(address) => exchange_over(tls::connect(address).await?, request).await,
+        None => exchange_over(TcpStream::connect(address).await?, request).await,
+    }
+}
+
+async fn exchange_over(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    request: Request<Full<Bytes>>,
+) -> io::Result<(Parts, Bytes)> {
+    let (mut sender, connection) =
+        http1::handshake(TokioIo::new(stream)).await.map_err(io_error)?;
     let response = async move {
         let (head, body) = sender.send_request(request).await.map_err(io_error)?.into_parts();
         let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;

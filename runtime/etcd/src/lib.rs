@@ -55,4 +55,5 @@ pub use limits::Bounds;
 pub use polyraft_api::etcd_words::{DEFAULT_KEYSPACE, KEYSPACE_METADATA};
 use polyraft_api::messages;
 pub use routing::client_urls::advertised;
+pub use routing::first_root::{FirstRoot, FirstRootError};
 pub use routing::keyspaces::{Keyspaces, PROGRESS_INTERVAL};

@@ -14,6 +14,7 @@
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
 mod admin;
+mod audit;
 mod cluster;
 mod compaction;
 mod connection;
@@ -37,6 +38,6 @@ mod user_routes;
 
 pub use cluster::{CLUSTER_KIND, GROUPS_KIND, PARTITION_KIND};
 pub use restored_defaults::restored_settings;
-pub use service::{KafkaPort, services};
-pub use settings::{KafkaSettings, SettingsError};
+pub use service::{BoundPort, KafkaPort, services};
+pub use settings::{KafkaListener, KafkaSettings, SettingsError};
 pub use topic_settings::{RETENTION_HOLD_SETTING, WITH_COMPACTION};

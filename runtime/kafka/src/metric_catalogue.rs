@@ -1,6 +1,6 @@
 //! The metrics of Kafka's protocol, in the form of [`polyraft::metric_catalogue`].
 
-use polyraft::metric_catalogue::{Label, label, table};
+use polyraft::metric_catalogue::{Label, Values, label, table};
 
 /// APIs with series of their own; the last is every other one.
 pub(crate) const APIS: [&str; 8] = [
@@ -30,6 +30,10 @@ pub(crate) const CLOSE_REASONS: [&str; 6] =
 const API: Label = label("api", &APIS);
 const DATA_API: Label = label("api", &["Produce", "Fetch"]);
 const ERROR: Label = label("error", &ERRORS);
+const GROUP: Label = Label {
+    name: "consumer_group",
+    values: Values::Bounded("512 consumer groups, and `(others)`"),
+};
 const REASON: Label = label("reason", &CLOSE_REASONS);
 const STATE: Label = label("state", &["stable", "rebalancing", "empty"]);
 
@@ -48,6 +52,8 @@ table! {
         => "Consumer groups that are coordinated here, by state.";
     Gauge "polyraft_kafka_consumer_lag_max_records" Count [] None "consumer groups"
         => "Records that the consumer group furthest behind has not committed, among those with members that are coordinated here.";
+    Gauge "polyraft_kafka_consumer_lag_records" Count [GROUP] None "consumer groups"
+        => "Records that a consumer group has not committed, with members or without, at the node that coordinates it.";
     Gauge "polyraft_kafka_disk_full" Count [] None "a disk that takes no records"
         => "1 while this node's disk is too full for records: partitions without enough other voters refuse producers.";
     Counter "polyraft_kafka_errors_total" Count [DATA_API, ERROR] None "a Kafka client that misbehaves"

@@ -17,13 +17,15 @@ use polyraft_service::process::descriptors;
 use tokio::net::TcpListener;
 
 use crate::cluster::{
-    CLUSTER_KIND, CLUSTER_VERSION, Cluster, ClusterMachine, GROUPS_KIND, PARTITION_KIND,
+    CLUSTER_KIND, CLUSTER_VERSION, Cluster, ClusterMachine, GROUPS_KIND, ListenerRow,
+    PARTITION_KIND,
 };
-use crate::connection::Server;
+use crate::connection::{ListenerRules, Server};
 use crate::consumers::{Coordinators, GroupsMachine};
 use crate::log::Logs;
 use crate::partition::{PartitionMachine, Tails};
 use crate::retention::Retention;
+use crate::security::FirstUser;
 use crate::settings::{KafkaSettings, host_and_port};
 use crate::topic_settings::cluster_defaults::{self, ClusterDefaults};
 use crate::{disk, metric_catalogue, topic_settings, user_routes};
@@ -41,6 +43,20 @@ pub struct KafkaPort {
     pub tls: Option<Arc<ClientTls>>,
     /// Connections that only this port may have.
     pub places_kept: u32,
+    /// One for each of its `listeners`.
+    pub further: Vec<BoundPort>,
+    /// Read from its `first_user_file`.
+    pub first_user: Option<FirstUser>,
+}
+
+/// The port of a further listener.
+pub struct BoundPort {
+    /// Bound to its `listen`.
+    pub socket: TcpListener,
+    /// With the number that the system has chosen for port 0.
+    pub address: SocketAddr,
+    /// Loaded from its `tls`.
+    pub tls: Option<Arc<ClientTls>>,
 }
 
 struct Partitions {
@@ -99,27 +115,47 @@ impl Service for Partitions {
     fn start(self: Box<Self>, host: &mut Host, _: Option<&Otlp>) {
         let Self { port, tails } = *self;
         polyraft::metric_catalogue::describe_table(metric_catalogue::METRICS);
-        let advertised = port.as_ref().and_then(|port| advertised(port, &host.node));
-        let settings = port.as_ref().map(|port| port.settings.clone()).unwrap_or_default();
-        let cluster = Cluster::new(host.node.clone(), settings, advertised);
+        let cluster = Arc::new(cluster_of(host, port.as_ref()));
         for (role, routes) in user_routes::routes(cluster.clone()) {
             host.add_admin_routes(role, routes);
         }
         run_duties(&cluster, &tails, |task| host.until_stopped(task));
-        let Some(KafkaPort { socket, tls, places_kept, .. }) = port else { return };
+        let Some(KafkaPort { socket, tls, places_kept, further, .. }) = port else { return };
         if cluster.settings.advertise.is_none()
             && socket.local_addr().is_ok_and(|it| it.ip().is_unspecified())
         {
             host.until_stopped(cluster.clone().follow_own_address());
         }
-        let server = run_server(cluster, tails, |task| host.until_stopped(task));
-        let listener = Listener::new(socket, "kafka", descriptors::for_clients())
-            .keeping(places_kept)
-            .secured(tls);
-        host.spawn(
-            listener.serve_streams(move |connection| server.serve(connection), host.stopped()),
-        );
+        let server = run_server(cluster.clone(), tails, |task| host.until_stopped(task));
+        let first = (socket, tls, ListenerRules { name: None, sasl: cluster.settings.sasl });
+        let further = further.into_iter().zip(&cluster.settings.listeners).map(|(port, keys)| {
+            let rules = ListenerRules { name: Some(keys.name.as_str().into()), sasl: keys.sasl };
+            (port.socket, port.tls, rules)
+        });
+        for (socket, tls, rules) in further.chain([first]) {
+            let listener = Listener::new(socket, "kafka", descriptors::for_clients())
+                .keeping(places_kept)
+                .secured(tls);
+            let server = server.clone();
+            let serve = move |connection| server.serve_by(rules, connection);
+            host.spawn(listener.serve_streams(serve, host.stopped()));
+        }
     }
+}
+
+fn cluster_of(host: &Host, port: Option<&KafkaPort>) -> Cluster {
+    let advertised = port.and_then(|port| advertised(port, &host.node));
+    let settings = port.map(|port| port.settings.clone()).unwrap_or_default();
+    let bound = port.iter().flat_map(|port| &port.further);
+    let listeners = settings.listeners.iter().zip(bound).map(|(keys, bound)| {
+        let (host, port) = keys.advertised(bound.address);
+        ListenerRow { name: keys.name.clone(), host, port: port.into(), sasl: keys.sasl }
+    });
+    let listeners = listeners.collect();
+    let mut cluster = Cluster::with_listeners(host.node.clone(), settings, advertised, listeners);
+    cluster.access = host.access.clone();
+    cluster.first_user = port.and_then(|port| port.first_user.clone());
+    cluster
 }
 
 impl Service for Internal {

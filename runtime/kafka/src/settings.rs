@@ -1,12 +1,18 @@
 //! The `[server.kafka]` table of a node's configuration.
 
+mod listeners;
+
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use polyraft::config_text;
 use polyraft_service::listener::client_tls::ClientTlsConfig;
 use serde::de::Error;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+pub use self::listeners::KafkaListener;
+use self::listeners::WrittenAddress;
 
 /// Most partitions that a topic may get by default.
 const PARTITIONS_MAX: u32 = 10_000;
@@ -15,12 +21,16 @@ const INITIAL_DELAY_MAX: Duration = Duration::from_secs(60);
 
 /// The `[server.kafka]` table. Every node of a cluster should have one, with the same values but for the addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(remote = "Self")]
 #[non_exhaustive]
 pub struct KafkaSettings {
     /// Where Kafka's protocol is served: an address, or a name of this machine, and a port. Default `127.0.0.1:9092`.
-    #[serde(default = "default_listen", deserialize_with = "config_text::listen_address")]
+    #[serde(skip_deserializing, default = "default_listen")]
     pub listen: SocketAddr,
-    /// `host:port` at which clients reach this node. Default: `listen`; if that is all addresses, the host of the node's
+    /// Only while a file is read.
+    #[serde(default, rename = "listen", skip_serializing)]
+    pub(crate) written: Option<WrittenAddress>,
+    /// `host:port` at which clients reach this node. Default: `listen` as it is written; if that is all addresses, the host of the node's
     /// address in the cluster.
     #[serde(default, deserialize_with = "advertise")]
     pub advertise: Option<String>,
@@ -33,6 +43,12 @@ pub struct KafkaSettings {
     /// Whether `listen` may be beyond the loopback interface without `sasl` or `tls.ca`. Default: false.
     #[serde(default)]
     pub allow_anonymous: bool,
+    /// Further listeners, for clients that need other addresses or other security. They need cluster version 15. Default: none.
+    #[serde(default)]
+    pub listeners: Vec<KafkaListener>,
+    /// The file with a [user](crate::security::FirstUser) who is added if the cluster has never had one. Default: none.
+    #[serde(default, deserialize_with = "config_text::path")]
+    pub first_user_file: Option<PathBuf>,
     /// Whether a client that asks for an unknown topic creates it. Default: true, as in Kafka.
     #[serde(default = "default_auto_create")]
     pub auto_create_topics: bool,
@@ -54,14 +70,35 @@ pub struct KafkaSettings {
     pub cleaner_bytes_per_second: u64,
 }
 
+impl<'de> Deserialize<'de> for KafkaSettings {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        // The derived function, which `remote` has made an inherent one.
+        let mut settings = Self::deserialize(from)?;
+        if let Some(written) = settings.written.take() {
+            settings.listen = written.address;
+            settings.advertise = settings.advertise.or(written.with_name());
+        }
+        Ok(settings)
+    }
+}
+
+impl Serialize for KafkaSettings {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        Self::serialize(self, to)
+    }
+}
+
 impl Default for KafkaSettings {
     fn default() -> Self {
         Self {
             listen: default_listen(),
+            written: None,
             advertise: None,
             tls: None,
             sasl: false,
             allow_anonymous: false,
+            listeners: Vec::new(),
+            first_user_file: None,
             auto_create_topics: default_auto_create(),
             default_partitions: default_partitions(),
             group_initial_delay: default_initial_delay(),
@@ -87,6 +124,14 @@ pub enum SettingsError {
     /// A broker's id is its node's, and has 31 bits.
     #[error("node_id = {0}: a node with server.kafka needs an id up to 2147483647")]
     NodeId(u64),
+    /// A further listener breaks a rule.
+    #[error("server.kafka.listeners: {name:?} {rule}")]
+    Listener {
+        /// Its name.
+        name: String,
+        /// The rule.
+        rule: &'static str,
+    },
 }
 
 impl KafkaSettings {
@@ -98,11 +143,17 @@ impl KafkaSettings {
         if self.tls.as_ref().is_some_and(|tls| tls.crl.is_some() && tls.ca.is_none()) {
             return Err(SettingsError::ListsWithoutAuthority);
         }
+        listeners::check(&self.listeners)?;
         let is_guarded = self.sasl || self.tls.as_ref().is_some_and(|tls| tls.ca.is_some());
         match is_guarded || self.allow_anonymous || self.listen.ip().is_loopback() {
             true => Ok(()),
             false => Err(SettingsError::Anonymous(self.listen)),
         }
+    }
+
+    /// Whether users count on any listener.
+    pub(crate) fn has_users(&self) -> bool {
+        self.sasl || self.listeners.iter().any(|listener| listener.sasl)
     }
 }
 
@@ -183,6 +234,37 @@ mod tests {
             assert_eq!(check(text), Ok(()), "{text}");
         }
         assert_eq!(read("").unwrap().check(), Ok(()));
+    }
+
+    #[test]
+    fn a_name_to_listen_on_is_advertised_as_it_is_written() {
+        let advertised = |text| read(text).unwrap().advertise;
+        assert_eq!(advertised("listen = \"localhost:1\"").unwrap(), "localhost:1");
+        assert_eq!(advertised("listen = \"localhost:1\"\nadvertise = \"b:2\"").unwrap(), "b:2");
+        for text in ["", "listen = \":1\"", "listen = \"[::1]:1\"", "listen = \"localhost:0\""] {
+            assert_eq!(advertised(text), None, "{text}");
+        }
+        assert_eq!(read("listen = \"localhost:1\"").unwrap().listen, ([127, 0, 0, 1], 1).into());
+        let error = read("listen = \"localhost\"").unwrap_err();
+        assert!(error.contains("listen = \"localhost\": expected ip:port"), "{error}");
+    }
+
+    #[test]
+    fn a_further_listener_has_a_name_an_address_and_security_of_its_own() {
+        let check = |keys: &str| {
+            let first = "{ name = \"a\", listen = \"localhost:1\" }";
+            let settings = read(&format!("sasl = true\nlisteners = [{first}, {{ {keys} }}]"));
+            settings.unwrap().check().map_err(|error| error.to_string())
+        };
+        assert_eq!(check(r#"name = "b", listen = ":2", advertise = "b:2", sasl = true"#), Ok(()));
+        for (keys, rule) in [
+            (r#"name = "a", listen = "127.0.0.1:2""#, "twice"),
+            (r#"name = "", listen = "127.0.0.1:2""#, "letters"),
+            (r#"name = "b", listen = ":2", sasl = true"#, "advertise"),
+            (r#"name = "b", listen = ":2", advertise = "b:2""#, "allow_anonymous"),
+        ] {
+            assert!(check(keys).unwrap_err().contains(rule), "{keys}");
+        }
     }
 
     #[test]

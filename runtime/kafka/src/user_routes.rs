@@ -8,10 +8,10 @@
 //! | `POST /kafka/users/NAME/revocations` | operate | a [`Grant`] |
 //! | `POST /kafka/users/NAME/removals` | operate | `{}` |
 //!
-//! The name and the action are in the path, so that the audit log has them. 409: the change breaks a rule, which the answer
+//! With strict roles, changes need destroy. The name and the action are in the path, so that the audit log has them. 409: the change breaks a rule, which the answer
 //! names. 503: no quorum answers; to ask again is safe.
 //!
-//! Promise: concurrent changes of one user all take effect. Listing creates no topic. No answer has a credential.
+//! Promise: concurrent changes of one user all take effect. Listing creates no topic, unless there is a first user to add. No answer has a credential.
 //! Not here: the rules of a change (`security`); tokens and the audit log (the host).
 
 use std::sync::Arc;
@@ -22,14 +22,14 @@ use axum::http::StatusCode;
 use axum::routing::{MethodRouter, get, post};
 use axum::{Json, Router};
 use polyraft::with_causes;
-use polyraft_service::access::AccessRole;
+use polyraft_service::access::{AccessRole, with_audited_bodies};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::cluster::{CLUSTER_KIND, Cluster, Unavailable};
-use crate::security::{Changed, Grant, UserChange, UserSetup, UserView};
+use crate::security::{Grant, UserChange, UserSetup, UserView};
 
 /// Longest that a request waits for quorums. The first change also creates the internal topic.
 const ANSWER_MAX: Duration = Duration::from_secs(20);
@@ -44,14 +44,15 @@ struct Removal {}
 /// The routes with the role that each needs, for `Host::add_admin_routes`.
 pub(crate) fn routes(cluster: Arc<Cluster>) -> [(AccessRole, Router); 2] {
     let read = Router::new().route("/kafka/users", get(list));
-    let operate = Router::new()
-        .route("/kafka/users/{name}/credentials", route::<UserSetup>(UserChange::Set))
+    let without_secrets = Router::new()
         .route("/kafka/users/{name}/grants", route::<Grant>(UserChange::Grant))
         .route("/kafka/users/{name}/revocations", route::<Grant>(UserChange::Revoke))
         .route("/kafka/users/{name}/removals", route(|Removal {}| UserChange::Remove));
+    let changes = with_audited_bodies(without_secrets)
+        .route("/kafka/users/{name}/credentials", route::<UserSetup>(UserChange::Set));
     [
         (AccessRole::Read, read.with_state(cluster.clone())),
-        (AccessRole::Operate, operate.with_state(cluster)),
+        (cluster.access.role_for_data(), changes.with_state(cluster)),
     ]
 }
 
@@ -73,7 +74,7 @@ async fn list(
 ) -> Result<Json<Vec<UserView>>, Failure> {
     refuse_query(query)?;
     let read = async {
-        match may_have_users(&cluster).await? {
+        match cluster.first_user.is_some() || may_have_users(&cluster).await? {
             true => cluster.read_users().await.map_err(unavailable),
             false => Ok(Arc::default()),
         }
@@ -96,23 +97,13 @@ async fn may_have_users(cluster: &Cluster) -> Result<bool, Failure> {
     }
 }
 
-/// Starts again whenever another change of the user came first.
 pub(crate) async fn change(
     cluster: &Cluster,
     name: &str,
     change: UserChange,
 ) -> Result<String, Failure> {
-    loop {
-        let users = cluster.read_users().await.map_err(unavailable)?;
-        let changed = change.apply(&users, name);
-        let Changed { user, outcome } =
-            changed.map_err(|why| (StatusCode::CONFLICT, format!("{why}\n")))?;
-        let old = users.get(name).cloned();
-        if old == user || cluster.swap_user(name, old, user).await.map_err(unavailable)? {
-            tracing::info!(outcome, "a change of a Kafka user is done");
-            return Ok(outcome + "\n");
-        }
-    }
+    let outcome = cluster.change_user(name, &change).await.map_err(unavailable)?;
+    outcome.map(|outcome| outcome + "\n").map_err(|why| (StatusCode::CONFLICT, format!("{why}\n")))
 }
 
 async fn in_time<T>(request: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {

@@ -17,7 +17,8 @@ pub(crate) fn review(config: &NodeConfig, server: &ServerSettings) -> Vec<Findin
     findings.extend(wrong_schemes(server));
     findings.extend(unknown_keyspaces(config, server));
     findings.extend(shared_urls(server));
-    let warnings = openings(config, server).into_iter().chain(etcd_settings::for_variables());
+    let warnings = openings(config, server).into_iter().chain(open_keyspaces(server));
+    let warnings = warnings.chain(etcd_settings::for_variables());
     findings.extend(warnings.map(|text| Finding { severity: Severity::Warning, text }));
     findings
 }
@@ -29,7 +30,10 @@ fn listeners(server: &ServerSettings) -> Vec<(String, SocketAddr)> {
     let endpoints = server.endpoints.iter().enumerate();
     let endpoints = endpoints.map(|(at, e)| (format!("server.endpoints[{at}].listen"), e.listen));
     let kafka = server.kafka.iter().map(|kafka| ("server.kafka.listen".to_owned(), kafka.listen));
-    own.into_iter().chain(endpoints).chain(kafka).collect()
+    let further = server.kafka.iter().flat_map(|kafka| kafka.listeners.iter().enumerate());
+    let further =
+        further.map(|(at, it)| (format!("server.kafka.listeners[{at}].listen"), it.listen()));
+    own.into_iter().chain(endpoints).chain(kafka).chain(further).collect()
 }
 
 fn wrong_schemes(server: &ServerSettings) -> Vec<Finding> {
@@ -112,6 +116,16 @@ fn unknown_keyspaces(config: &NodeConfig, server: &ServerSettings) -> Vec<Findin
         findings.push(Finding { severity, text });
     }
     findings
+}
+
+/// Other machines can write to a keyspace until somebody enables its authentication.
+fn open_keyspaces(server: &ServerSettings) -> Option<String> {
+    let has_certificates = server.client_tls.as_ref().is_some_and(|tls| tls.ca.is_some());
+    let mut addresses = server.endpoints.iter().map(|it| it.listen).chain([server.client_listen]);
+    let address = addresses.find(|address| !address.ip().is_loopback())?;
+    (server.root_hash_file.is_none() && !has_certificates).then(|| {
+        format!("a keyspace without authentication takes anybody's writes at {address}: set server.root_hash_file")
+    })
 }
 
 /// The ways from one keyspace into another that the settings leave open.

@@ -12,10 +12,12 @@ use std::sync::Arc;
 
 use metrics_exporter_prometheus::{BuildError, PrometheusHandle};
 use polyraft::{ConfigErrors, Node, NodeConfig, StartError};
-use polyraft_kafka::{KafkaPort, SettingsError};
+use polyraft_etcd::FirstRootError;
+use polyraft_kafka::security::{FirstUser, FirstUserError};
+use polyraft_kafka::{BoundPort, KafkaPort, KafkaSettings, SettingsError};
 use polyraft_service::access::{Access, AccessError};
 use polyraft_service::host::Service;
-use polyraft_service::listener::client_tls::{ClientTls, ClientTlsError};
+use polyraft_service::listener::client_tls::{ClientTls, ClientTlsConfig, ClientTlsError};
 use polyraft_service::otlp::Otlp;
 use polyraft_service::process::{descriptors, recorder};
 use polyraft_service::server::{ListenError, Process, Server, ServerError, listen};
@@ -25,7 +27,18 @@ use crate::access_token::AccessToken;
 pub use crate::server_config::{ServerConfig, ServerSettings};
 
 /// The table with the TLS of Kafka's port.
-pub(crate) const KAFKA_TLS: &str = "server.kafka.tls";
+const KAFKA_TLS: &str = "server.kafka.tls";
+/// Those of its further listeners.
+const LISTENERS_TLS: [&str; 8] = [
+    "server.kafka.listeners[0].tls",
+    "server.kafka.listeners[1].tls",
+    "server.kafka.listeners[2].tls",
+    "server.kafka.listeners[3].tls",
+    "server.kafka.listeners[4].tls",
+    "server.kafka.listeners[5].tls",
+    "server.kafka.listeners[6].tls",
+    "server.kafka.listeners[7].tls",
+];
 
 /// Why a node does not serve.
 #[derive(Debug, thiserror::Error)]
@@ -49,6 +62,12 @@ pub enum InstanceError {
     /// The keys of `[server.kafka]` do not fit each other.
     #[error(transparent)]
     Kafka(#[from] SettingsError),
+    /// The file of Kafka's first user cannot be used.
+    #[error(transparent)]
+    FirstUser(#[from] FirstUserError),
+    /// The file of etcd's first root cannot be used.
+    #[error(transparent)]
+    FirstRoot(#[from] FirstRootError),
     /// An address cannot be bound.
     #[error("cannot listen on {address} for the {what}")]
     Listen {
@@ -137,8 +156,11 @@ impl Instance {
         let client_tls =
             settings.client_tls.as_ref().map(ClientTls::load).transpose()?.map(Arc::new);
         let (kafka, kafka_address) = bind_kafka(&settings, &config)?.unzip();
-        let kafka_tls = kafka.as_ref().and_then(|port| port.tls.clone());
-        let all_tls = client_tls.iter().chain(&kafka_tls).cloned().collect();
+        let kafka_tls = kafka
+            .iter()
+            .flat_map(|port| port.further.iter().flat_map(|further| &further.tls).chain(&port.tls));
+        let all_tls = client_tls.iter().chain(kafka_tls).cloned().collect();
+        let process = process.securing_admin(settings.admin_security());
         services.extend(polyraft_kafka::services(kafka));
         let (admin_listen, access) = (settings.admin_listen, settings.admin_access.clone());
         let etcd = EtcdService::bind(settings, client_tls.clone())?;
@@ -215,13 +237,24 @@ fn bind_kafka(
     if i32::try_from(config.node_id().get()).is_err() {
         return Err(SettingsError::NodeId(config.node_id().get()).into());
     }
-    let tls = settings
-        .tls
-        .as_ref()
-        .map(|tls| ClientTls::load_table(KAFKA_TLS, tls))
-        .transpose()?
-        .map(Arc::new);
-    let (socket, address) = listen("clients of Kafka's protocol", settings.listen)?;
+    let first_user = settings.first_user_file.as_deref().map(FirstUser::from_file).transpose()?;
+    let addresses =
+        [settings.listen].into_iter().chain(settings.listeners.iter().map(|it| it.listen()));
+    let mut further = Vec::new();
+    for (address, (table, tls)) in addresses.zip(kafka_tls(&settings)) {
+        let tls = tls.map(|tls| ClientTls::load_table(table, tls)).transpose()?.map(Arc::new);
+        let (socket, address) = listen("clients of Kafka's protocol", address)?;
+        further.push(BoundPort { socket, address, tls });
+    }
+    let BoundPort { socket, address, tls } = further.remove(0);
     let places_kept = descriptors::kept_by_each(server.client_ports());
-    Ok(Some((KafkaPort { settings, socket, tls, places_kept }, address)))
+    Ok(Some((KafkaPort { settings, socket, tls, places_kept, further, first_user }, address)))
+}
+
+/// The name and the content of each listener's table `tls`, the first listener's first.
+pub(crate) fn kafka_tls(
+    settings: &KafkaSettings,
+) -> impl Iterator<Item = (&'static str, Option<&ClientTlsConfig>)> {
+    let further = LISTENERS_TLS.into_iter().zip(settings.listeners.iter().map(|it| it.tls()));
+    [(KAFKA_TLS, settings.tls.as_ref())].into_iter().chain(further)
 }

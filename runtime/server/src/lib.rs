@@ -76,7 +76,7 @@ pub mod etcd {
 
 /// The settings of the listener for Kafka's clients.
 pub mod kafka {
-    pub use polyraft_kafka::{KafkaSettings, SettingsError};
+    pub use polyraft_kafka::{KafkaListener, KafkaSettings, SettingsError};
 }
 
 /// A TCP port that serves HTTP/1.1 and HTTP/2.

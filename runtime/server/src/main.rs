@@ -2,7 +2,6 @@
 
 use std::process::ExitCode;
 
-use clap::Parser;
 use polyraft_server::commands::Cli;
 use polyraft_server::{etcd_settings, output};
 use polyraft_service::process::entry;
@@ -16,7 +15,7 @@ pub(crate) fn main() -> ExitCode {
 }
 
 async fn run() -> ExitCode {
-    let cli = match Cli::try_parse() {
+    let cli = match Cli::of_process() {
         Ok(cli) => cli,
         Err(error) => return refuse(&error),
     };

@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use polyraft::config_text;
 use polyraft_etcd::{Bounds, PROGRESS_INTERVAL};
 use polyraft_kafka::KafkaSettings;
-use polyraft_service::access::AdminAccessConfig;
+use polyraft_service::access::{AdminAccessConfig, AdminRolesConfig, AdminSecurity};
 use polyraft_service::listener::client_tls::ClientTlsConfig;
 use polyraft_service::server_keys::{client_tls, client_urls, default_admin_listen};
 use serde::de::Error;
@@ -123,6 +124,16 @@ pub struct ServerSettings {
     /// may read, and nobody may do more.
     #[serde(default)]
     pub admin_access: AdminAccessConfig,
+    /// TLS on `admin_listen`. Default: none.
+    #[serde(default, deserialize_with = "client_tls")]
+    pub admin_tls: Option<ClientTlsConfig>,
+    /// Stricter roles, and a token for backups. Default: neither.
+    #[serde(default)]
+    pub admin_roles: AdminRolesConfig,
+    /// The file with the bcrypt hash of a password. If it is set, no keyspace is served without authentication: one that has none
+    /// gets the user `root` with this password before its first request. Give it to every node. Default: none.
+    #[serde(default, deserialize_with = "config_text::path")]
+    pub root_hash_file: Option<PathBuf>,
     /// The listener for Kafka's clients. Default: none.
     #[serde(default)]
     pub kafka: Option<KafkaSettings>,
@@ -148,6 +159,9 @@ impl Default for ServerSettings {
             operators_keyspace: None,
             keyspace_by_user: BTreeMap::new(),
             admin_access: AdminAccessConfig::default(),
+            admin_tls: None,
+            admin_roles: AdminRolesConfig::default(),
+            root_hash_file: None,
             kafka: None,
         }
     }
@@ -163,9 +177,13 @@ impl ServerSettings {
         bounds
     }
 
+    pub(crate) fn admin_security(&self) -> AdminSecurity {
+        AdminSecurity { tls: self.admin_tls.clone(), roles: self.admin_roles.clone() }
+    }
+
     /// The ports that clients connect to.
     pub(crate) fn client_ports(&self) -> usize {
-        1 + self.endpoints.len() + usize::from(self.kafka.is_some())
+        1 + self.endpoints.len() + self.kafka.as_ref().map_or(0, |kafka| 1 + kafka.listeners.len())
     }
 
     /// The keyspaces that only their endpoints serve; `None` without `isolate_keyspaces`.

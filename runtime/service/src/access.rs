@@ -12,17 +12,18 @@
 //! of them, or none if one cannot be used. Callers without a token that counts are answered 401,
 //! those whose token allows too little 403, and both answers name the required role.
 //!
-//! Not here: tokens themselves ([`polyraft_api::access_token`]); what is written down (`audit_log`);
-//! transport security: put TLS in front of an interface that leaves the machine.
+//! Not here: tokens themselves ([`polyraft_api::access_token`]); what is written down (`audit_log`, `audited_requests`).
 
+mod admin_security;
 mod audit_log;
+mod audited_requests;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use axum::Router;
-use axum::extract::{ConnectInfo, Request, State};
+use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
@@ -30,7 +31,14 @@ use polyraft_api::access_token::{AccessToken, TokenError, printable};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::access::audit_log::{AuditLog, AuditRecord};
+pub use self::admin_security::{ADMIN_TLS, AdminRolesConfig, AdminSecurity};
+pub use self::audit_log::AuditedCall;
+use self::audit_log::{AuditLog, AuditRecord};
+pub use self::audited_requests::with_audited_bodies;
+use crate::listener::client_tls::ClientTlsError;
+
+/// The key that names the file of the token for backups.
+const BACKUP_KEY: &str = "server.admin_roles.backup_token_file";
 
 /// What a caller may do; each role includes those before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
@@ -38,7 +46,8 @@ use crate::access::audit_log::{AuditLog, AuditRecord};
 pub enum AccessRole {
     /// Read: states, groups, metrics.
     Read,
-    /// Change what takes nothing from anyone, and take backups, which show all data.
+    /// Change what takes nothing from anyone. Unless [the roles are strict](AdminRolesConfig::strict), also take backups, change
+    /// the settings of topics and manage Kafka's users.
     Operate,
     /// What can take data from view or break things: found groups without some nodes, inject faults.
     Destroy,
@@ -132,6 +141,15 @@ pub enum AccessError {
         /// The other.
         other: AccessRole,
     },
+    /// The bearer of the token for backups would have a role, or the reverse.
+    #[error("{BACKUP_KEY} and {} name the same token: each needs its own", role.key())]
+    SameBackupToken {
+        /// The role.
+        role: AccessRole,
+    },
+    /// A file of `[server.admin_tls]` cannot be used.
+    #[error(transparent)]
+    Tls(#[from] ClientTlsError),
     /// Everybody in the network could read.
     #[error(
         "server.admin_listen = {listen} is not a loopback address, and nothing says who may read: \
@@ -161,12 +179,18 @@ pub struct Access {
 #[derive(Default)]
 struct Inner {
     config: AdminAccessConfig,
+    roles: AdminRolesConfig,
     chaos: Option<AccessToken>,
     tokens: RwLock<Tokens>,
     audit: AuditLog,
 }
 
-type Tokens = Vec<(AccessRole, AccessToken)>;
+#[derive(Default)]
+struct Tokens {
+    of_roles: Vec<(AccessRole, AccessToken)>,
+    /// It also has the role `read`.
+    for_backups: Option<AccessToken>,
+}
 
 /// What is decided about a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -189,15 +213,28 @@ impl Access {
         listen: SocketAddr,
         chaos: Option<AccessToken>,
     ) -> Result<Self, AccessError> {
+        Self::load_with(config, &AdminRolesConfig::default(), listen, chaos)
+    }
+
+    /// As [`Self::load`], with the table `[server.admin_roles]`.
+    ///
+    /// # Errors
+    /// See [`AccessError`].
+    pub fn load_with(
+        config: &AdminAccessConfig,
+        roles: &AdminRolesConfig,
+        listen: SocketAddr,
+        chaos: Option<AccessToken>,
+    ) -> Result<Self, AccessError> {
         config.check_listen(listen)?;
-        let tokens = RwLock::new(read_tokens(config, chaos.as_ref())?);
+        let tokens = RwLock::new(read_tokens(config, roles, chaos.as_ref())?);
         let audit = match &config.audit_file {
             None => AuditLog::default(),
             Some(path) => AuditLog::open(path)
                 .map_err(|source| AccessError::AuditFile { path: path.clone(), source })?,
         };
-        let config = config.clone();
-        Ok(Self { inner: Arc::new(Inner { config, chaos, tokens, audit }) })
+        let (config, roles) = (config.clone(), roles.clone());
+        Ok(Self { inner: Arc::new(Inner { config, roles, chaos, tokens, audit }) })
     }
 
     /// Reads the configured files again: from now on their tokens count, and no others. The token of
@@ -206,7 +243,8 @@ impl Access {
     /// # Errors
     /// A token cannot be used, or two are the same: those in force stay, all of them.
     pub fn reload(&self) -> Result<(), AccessError> {
-        let tokens = read_tokens(&self.inner.config, self.inner.chaos.as_ref())?;
+        let Inner { config, roles, chaos, .. } = &*self.inner;
+        let tokens = read_tokens(config, roles, chaos.as_ref())?;
         *self.inner.tokens.write().unwrap_or_else(PoisonError::into_inner) = tokens;
         Ok(())
     }
@@ -221,13 +259,33 @@ impl Access {
         needs: AccessRole,
         routes: Router<S>,
     ) -> Router<S> {
-        let guard = Guard { access: self.clone(), needs };
+        let guard = Guard { access: self.clone(), needs, is_for_backups: false };
         routes.route_layer(middleware::from_fn_with_state(guard, authorize))
+    }
+
+    /// Lets only callers reach `routes` who may read all data.
+    pub(crate) fn guard_backups<S: Clone + Send + Sync + 'static>(
+        &self,
+        routes: Router<S>,
+    ) -> Router<S> {
+        let guard =
+            Guard { access: self.clone(), needs: self.role_for_data(), is_for_backups: true };
+        routes.route_layer(middleware::from_fn_with_state(guard, authorize))
+    }
+
+    /// The role for what can show or erase data indirectly: a backup, a topic's retention, a new user.
+    pub fn role_for_data(&self) -> AccessRole {
+        if self.inner.roles.strict { AccessRole::Destroy } else { AccessRole::Operate }
+    }
+
+    /// Whether a request with these headers has [that role](Self::role_for_data).
+    pub(crate) fn has_role_for_data(&self, headers: &HeaderMap) -> bool {
+        self.role_of(headers) >= Some(self.role_for_data())
     }
 
     /// Writes down what is asked of `routes`, which are all there are.
     pub(crate) fn audited(&self, routes: Router) -> Router {
-        routes.layer(middleware::from_fn_with_state(self.clone(), audit))
+        routes.layer(middleware::from_fn_with_state(self.clone(), audited_requests::audit))
     }
 
     /// Writes down a change that was asked for by other means than the admin interface's.
@@ -239,6 +297,19 @@ impl Access {
     ) {
         let record = AuditRecord::new(peer, role, (&Method::POST, path), status);
         self.inner.audit.write(record).await;
+    }
+
+    /// Writes down a change that a client has asked for in its own protocol. It waits for the file for a second at most.
+    ///
+    /// # Cancellation
+    /// Once it is polled, the line is not lost.
+    pub async fn note_call(&self, call: AuditedCall<'_>) {
+        self.inner.audit.write(call.into()).await;
+    }
+
+    fn shows_backup_token(&self, headers: &HeaderMap) -> bool {
+        let shown = headers.get(header::AUTHORIZATION).map(|it| it.as_bytes()).unwrap_or_default();
+        self.tokens().for_backups.as_ref().is_some_and(|token| token.is_shown_by(shown))
     }
 
     /// The most that the shown token allows. Every token is compared, whichever it is.
@@ -254,12 +325,15 @@ impl Access {
 
     /// Whether some token allows more than reading.
     pub fn has_token_for_changes(&self) -> bool {
-        self.tokens().iter().any(|(role, _)| *role > AccessRole::Read)
+        self.tokens().of_roles.iter().any(|(role, _)| *role > AccessRole::Read)
     }
 
     fn role_shown_by(&self, shown: &[u8]) -> Option<AccessRole> {
         let tokens = self.tokens();
-        let roles = tokens.iter().map(|(role, token)| (role, token.is_shown_by(shown)));
+        let of_roles = tokens.of_roles.iter().map(|(role, token)| (role, token));
+        let for_backups = tokens.for_backups.iter().map(|token| (&AccessRole::Read, token));
+        let roles =
+            of_roles.chain(for_backups).map(|(role, token)| (role, token.is_shown_by(shown)));
         roles.fold(None, |most, (role, is_shown)| most.max(is_shown.then_some(*role)))
     }
 
@@ -273,12 +347,12 @@ impl Access {
     }
 
     fn has_token(&self, role: AccessRole) -> bool {
-        self.tokens().iter().any(|(known, _)| *known == role)
+        self.tokens().of_roles.iter().any(|(known, _)| *known == role)
     }
 
     /// The answer to a caller without the role.
     fn advice(&self, needs: AccessRole) -> String {
-        if self.tokens().iter().any(|(role, _)| *role >= needs) {
+        if self.tokens().of_roles.iter().any(|(role, _)| *role >= needs) {
             let role = needs.as_str();
             return format!("this needs the {role} role: send its token as a bearer\n");
         }
@@ -292,10 +366,11 @@ impl Access {
 
 fn read_tokens(
     config: &AdminAccessConfig,
+    roles: &AdminRolesConfig,
     chaos: Option<&AccessToken>,
 ) -> Result<Tokens, AccessError> {
     let files = [&config.read_token_file, &config.operate_token_file, &config.destroy_token_file];
-    let mut tokens = Tokens::new();
+    let mut tokens: Vec<(AccessRole, AccessToken)> = Vec::new();
     for (role, path) in AccessRole::ALL.into_iter().zip(files) {
         let Some(path) = path else { continue };
         let token = AccessToken::from_file(role.key(), path)?;
@@ -305,26 +380,40 @@ fn read_tokens(
         tokens.push((role, token));
     }
     tokens.extend(chaos.map(|token| (AccessRole::Destroy, token.clone())));
-    Ok(tokens)
+    let file = roles.backup_token_file.as_deref();
+    let for_backups = file.map(|path| AccessToken::from_file(BACKUP_KEY, path)).transpose()?;
+    let is_for_backups = |known| for_backups.as_ref().is_some_and(|token| token.equals(known));
+    if let Some((role, _)) = tokens.iter().find(|(_, known)| is_for_backups(known)) {
+        return Err(AccessError::SameBackupToken { role: *role });
+    }
+    Ok(Tokens { of_roles: tokens, for_backups })
 }
 
 #[derive(Clone)]
 struct Guard {
     access: Access,
     needs: AccessRole,
+    /// Whether the token for backups will do too.
+    is_for_backups: bool,
 }
 
 async fn authorize(
-    State(Guard { access, needs }): State<Guard>,
+    State(Guard { access, needs, is_for_backups }): State<Guard>,
     request: Request,
     next: Next,
 ) -> Response {
+    if is_for_backups && access.shows_backup_token(request.headers()) {
+        return next.run(request).await;
+    }
     let shown = access.role_of(request.headers());
     match access.decide(shown, needs) {
         Decision::Allowed => next.run(request).await,
         Decision::Forbidden(role) => {
             let advice = access.advice(needs);
-            let why = format!("a token of the {} role is not enough: {advice}", role.as_str());
+            let mut why = format!("a token of the {} role is not enough: {advice}", role.as_str());
+            if is_for_backups {
+                why += &format!("the token of {BACKUP_KEY} will do too\n");
+            }
             (StatusCode::FORBIDDEN, why).into_response()
         }
         Decision::Unknown => {
@@ -332,18 +421,6 @@ async fn authorize(
             (StatusCode::UNAUTHORIZED, challenge, access.advice(needs)).into_response()
         }
     }
-}
-
-async fn audit(State(access): State<Access>, request: Request, next: Next) -> Response {
-    let peer = request.extensions().get().map(|ConnectInfo(peer): &ConnectInfo<_>| *peer);
-    let role = access.role_of(request.headers());
-    let (method, path) = (request.method().clone(), request.uri().path().to_owned());
-    let response = next.run(request).await;
-    let record = AuditRecord::new(peer, role, (&method, &path), response.status());
-    if record.is_due() {
-        access.inner.audit.write(record).await;
-    }
-    response
 }
 
 /// The name of a token's file. A token in its place is refused, and the message does not show it.
@@ -375,7 +452,8 @@ mod tests {
 
     /// Access with a token for each of `roles`.
     fn access(roles: &[AccessRole]) -> Access {
-        let tokens = RwLock::new(roles.iter().map(|role| (*role, token(*role))).collect());
+        let of_roles = roles.iter().map(|role| (*role, token(*role))).collect();
+        let tokens = RwLock::new(Tokens { of_roles, for_backups: None });
         Access { inner: Arc::new(Inner { tokens, ..Inner::default() }) }
     }
 

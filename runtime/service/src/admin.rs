@@ -65,7 +65,7 @@ use polyraft::{GroupHandle, Node, NodeId};
 use polyraft_api::report::GroupReport;
 use tokio::net::TcpListener;
 
-use crate::access::{Access, AccessRole};
+use crate::access::{Access, AccessRole, with_audited_bodies};
 use crate::admin::group_costs::{BY_COST, costliest};
 use crate::admin::group_ranking::{RankedGroup, Ranking, Titled};
 use crate::admin::group_rates::GroupRates;
@@ -153,7 +153,7 @@ impl Admin {
         let routes = open
             .merge(page::open_routes())
             .merge(access.guard(AccessRole::Read, read.merge(page::read_routes())))
-            .merge(access.guard(AccessRole::Operate, operate))
+            .merge(access.guard(AccessRole::Operate, with_audited_bodies(operate)))
             .merge(access.guard(AccessRole::Destroy, found))
             .with_state(self)
             .merge(access.guard(AccessRole::Read, groups))

@@ -26,7 +26,8 @@ use self::review::{Finding, Severity};
 use self::signals::ReloadSignals;
 pub use self::signals::StopSignals;
 pub(crate) use self::signals::force_if_blocked;
-use crate::access::{Access, AdminAccessConfig};
+use crate::access::{ADMIN_TLS, Access, AdminAccessConfig, AdminSecurity};
+use crate::listener::client_tls::ClientTls;
 use crate::otlp::{Otlp, OtlpError};
 use crate::process::output::{complain, say};
 use crate::process::recorder;
@@ -77,6 +78,11 @@ pub trait Application: Sized {
 
     /// Where the admin interface listens, and who may use it.
     fn admin(settings: &Self::Settings) -> (SocketAddr, &AdminAccessConfig);
+
+    /// What else protects it. Default: nothing.
+    fn admin_security(_: &Self::Settings) -> AdminSecurity {
+        AdminSecurity::default()
+    }
 
     /// The keys that do not fit together, beyond those that [`review::node`] finds.
     fn review(&self, config: &NodeConfig, settings: &Self::Settings) -> Vec<Finding>;
@@ -148,6 +154,9 @@ pub async fn run<A: Application>(
     let token = args.chaos.token()?;
     let mut findings = application.review(&config, &settings);
     findings.extend(review::node(&config));
+    let (admin_listen, access) = A::admin(&settings);
+    let warnings = A::admin_security(&settings).warnings(admin_listen, access);
+    findings.extend(warnings.into_iter().map(|text| Finding { severity: Severity::Warning, text }));
     if args.check {
         return refuse(check::<A>(&config, &settings, token, findings));
     }
@@ -228,9 +237,12 @@ fn check<A: Application>(
     let (admin_listen, access) = A::admin(settings);
     // To open the audit file would make it.
     let access = AdminAccessConfig { audit_file: None, ..access.clone() };
-    if let Err(error) = Access::load(&access, admin_listen, token) {
+    let AdminSecurity { tls, roles } = A::admin_security(settings);
+    if let Err(error) = Access::load_with(&access, &roles, admin_listen, token) {
         problems.push(with_causes(&error));
     }
+    let tls_error = tls.and_then(|tls| ClientTls::check_table(ADMIN_TLS, &tls).err());
+    problems.extend(tls_error.map(|error| with_causes(&error)));
     problems.extend(config.check_data_dir().iter().map(|error| with_causes(error)));
     problems.extend(stop_delay().err());
     for Finding { severity, text } in findings {

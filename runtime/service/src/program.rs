@@ -31,7 +31,7 @@ use self::refusals::{Need, Refusals};
 use self::settings::ServerTable;
 pub use self::settings::{Config, NoSettings};
 use self::supervision::{Failure, Supervision};
-use crate::access::{AccessRole, AdminAccessConfig};
+use crate::access::{AccessRole, AdminAccessConfig, AdminSecurity};
 use crate::host::{Host, Machines, Service};
 use crate::listener::client_tls::ClientTls;
 use crate::node_command::review::{self, Finding, Severity};
@@ -324,6 +324,10 @@ impl<S: Settings, F: AsyncFnOnce(Context<S>) -> Result<(), BoxError>> Applicatio
         (table.admin_listen, &table.admin_access)
     }
 
+    fn admin_security(table: &ServerTable<S>) -> AdminSecurity {
+        table.admin_security()
+    }
+
     fn review(&self, config: &NodeConfig, table: &ServerTable<S>) -> Vec<Finding> {
         let client =
             table.client_listen.map(|address| ("server.client_listen".to_owned(), address));
@@ -373,8 +377,16 @@ async fn start<S: Settings>(
     process: Process<'_>,
     failure: Failure,
 ) -> Result<(Server, (Context<S>, Supervision)), BoxError> {
-    let ServerTable { client_listen, client_urls, client_tls, admin_listen, admin_access, service } =
-        table;
+    let process = process.securing_admin(table.admin_security());
+    let ServerTable {
+        client_listen,
+        client_urls,
+        client_tls,
+        admin_listen,
+        admin_access,
+        service,
+        ..
+    } = table;
     let tls = client_tls.as_ref().map(ClientTls::load).transpose()?.map(Arc::new);
     let port = client_listen.map(|address| server::listen("clients", address)).transpose()?;
     let config = Arc::new(Config { node: node.clone(), service, client_urls });

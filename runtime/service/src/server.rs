@@ -20,7 +20,7 @@ use polyraft_api::access_token::AccessToken;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 
-use crate::access::{Access, AccessError, AdminAccessConfig};
+use crate::access::{ADMIN_TLS, Access, AccessError, AdminAccessConfig, AdminSecurity};
 use crate::admin::event_log::EventLog;
 use crate::admin::probes::ServiceBlocked;
 use crate::admin::summary::SummarySource;
@@ -49,6 +49,7 @@ pub struct Process<'a> {
     pub otlp: Option<&'a Otlp>,
     /// Where the admin interface and the server's own tasks run. Default: beside the services.
     pub(crate) admin_threads: Option<Handle>,
+    security: AdminSecurity,
 }
 
 impl<'a> Process<'a> {
@@ -58,7 +59,13 @@ impl<'a> Process<'a> {
         chaos_token: Option<AccessToken>,
         otlp: Option<&'a Otlp>,
     ) -> Self {
-        Self { metrics, chaos_token, otlp, admin_threads: None }
+        Self { metrics, chaos_token, otlp, admin_threads: None, security: AdminSecurity::default() }
+    }
+
+    /// The same, with TLS or stricter roles on the admin interface. Default: neither.
+    #[must_use]
+    pub fn securing_admin(self, security: AdminSecurity) -> Self {
+        Self { security, ..self }
     }
 }
 
@@ -131,12 +138,15 @@ impl Server {
         config: NodeConfig,
         (admin_listen, access): (SocketAddr, &AdminAccessConfig),
         services: Vec<Box<dyn Service>>,
-        client_tls: Vec<Arc<ClientTls>>,
-        Process { metrics, chaos_token, otlp, admin_threads }: Process<'_>,
+        mut client_tls: Vec<Arc<ClientTls>>,
+        Process { metrics, chaos_token, otlp, admin_threads, security }: Process<'_>,
     ) -> Result<Self, ServerError> {
         let config = if chaos_token.is_some() { config.with_chaos() } else { config };
         let config = otlp.iter().fold(config, |config, otlp| config.with_trace_sink(otlp.sink()));
-        let access = Access::load(access, admin_listen, chaos_token)?;
+        let access = Access::load_with(access, &security.roles, admin_listen, chaos_token)?;
+        let admin_tls = security.tls.map(|tls| ClientTls::load_table(ADMIN_TLS, &tls));
+        let admin_tls = admin_tls.transpose().map_err(AccessError::from)?.map(Arc::new);
+        client_tls.extend(admin_tls.clone());
         let admin_threads = admin_threads.unwrap_or_else(Handle::current);
         let (admin, admin_address) = {
             let _entered = admin_threads.enter();
@@ -144,7 +154,7 @@ impl Server {
         };
         let groups_expected = groups_here(&config);
         let start = Host::start(config, services, access, metrics, otlp);
-        let mut host = starting::refuse_during(&admin, start).await?;
+        let mut host = starting::refuse_securely_during(&admin, admin_tls.clone(), start).await?;
         let _entered = admin_threads.enter();
         bootstrap_registry(&mut host);
         for tls in client_tls.iter().cloned() {
@@ -153,7 +163,7 @@ impl Server {
         let service_blocked = ServiceBlocked::default();
         let admin_routes =
             admin_routes(&mut host, groups_expected).layer(Extension(service_blocked.clone()));
-        let admin = Listener::new(admin, "admin", descriptors::for_admin());
+        let admin = Listener::new(admin, "admin", descriptors::for_admin()).secured(admin_tls);
         host.spawn(admin.serve(admin_routes.clone(), host.stopped()));
         Ok(Self { host, admin_address, admin_routes, groups_expected, client_tls, service_blocked })
     }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `/health` | 200 and `{"health":"true","reason":""}` while the keyspace answers a linearizable read and the runtime knows of nothing that stops its writes, else 503 and why. With `?serializable=true` this node's replica is enough, and with `?exclude=NOSPACE` a keyspace may be full |
 //! | `/version` | the etcd release whose API is spoken |
-//! | `/metrics` | Prometheus text, as on the admin port, and some [under etcd's names](self::etcd_metrics) |
+//! | `/metrics` | Prometheus text, as on the admin port, and some [under etcd's names](self::etcd_metrics); 403 if every keyspace must have authentication |
 //!
 //! The header `polyraft-keyspace` names the keyspace, as it does in gRPC.
 
@@ -23,15 +23,29 @@ use self::probes::{picked, probes};
 use crate::grpc::etcd_version::{ETCD_API_VERSION, ETCD_MINOR_VERSION};
 use crate::routing::keyspaces::Keyspaces;
 
+const METRICS_ARE_CLOSED: &str =
+    "with server.root_hash_file, only the admin interface has the metrics\n";
+
 /// The plain HTTP routes, for every keyspace of a node.
 pub(crate) fn http_routes(keyspaces: Keyspaces, metrics: PrometheusHandle) -> Router {
-    let etcds = EtcdMetrics::new(keyspaces.clone());
+    let (etcds, are_closed) = (EtcdMetrics::new(keyspaces.clone()), keyspaces.are_closed());
     Router::new()
         .route("/health", get(health))
         .with_state(keyspaces.clone())
         .merge(probes(keyspaces))
         .route("/version", get(version))
-        .route("/metrics", get(async move || etcds.added_to(metrics.render()).await))
+        .route(
+            "/metrics",
+            match are_closed {
+                true => get(async || (StatusCode::FORBIDDEN, METRICS_ARE_CLOSED)),
+                false => get(async move || etcds.added_to(without_names(&metrics.render())).await),
+            },
+        )
+}
+
+/// Any client of this port gets the metrics, so they must not name Kafka's consumer groups.
+fn without_names(metrics: &str) -> String {
+    metrics.split_inclusive('\n').filter(|line| !line.contains("consumer_group=\"")).collect()
 }
 
 #[derive(Deserialize)]

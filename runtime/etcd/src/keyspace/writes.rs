@@ -45,7 +45,16 @@ impl KeyspaceHandle {
         }
     }
 
-    /// The same for the end of a lease, with as many of its keys as the disk surely has room for.
+    /// Proposes a few small commands with nothing between them, whatever the quota is. Each may be refused by itself.
+    pub async fn propose_together(&self, commands: Vec<CommandKind>) -> Result<(), Status> {
+        let encoded = |kind| Ok(Command { quota: 0, ..self.checked(kind)? }.encode_to_vec().into());
+        let commands = commands.into_iter().map(encoded).collect::<Result<Vec<Bytes>, Status>>()?;
+        let proposal = pin!(async { self.group.propose_batch(commands).await });
+        let applied = self.unless_cut_off(proposal, statuses::no_connection).await?;
+        applied.map(drop).map_err(|error| Status::unavailable(format!("polyraft: {error}")))
+    }
+
+    /// As [`Self::propose`], for the end of a lease, with as many of its keys as the disk surely has room for.
     pub async fn revoke(&self, request: LeaseRevokeRequest) -> Result<(AnswerKind, u64), Status> {
         let command = self.checked(CommandKind::LeaseRevoke(request))?;
         let (limits, _admitted) = deletions::admit_leases(self, &mut vec![request.id]).await?;

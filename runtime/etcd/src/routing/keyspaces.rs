@@ -14,6 +14,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Status};
 
 use super::client_urls::ClientUrls;
+use super::first_root::FirstRoot;
 use super::operators::Operators;
 use super::port::Routing;
 use super::stream_ends::StreamEnds;
@@ -45,6 +46,9 @@ pub struct Keyspaces {
     /// Size limit of each keyspace in bytes; 0 is no limit.
     pub(crate) quota: u64,
     operators: Option<Operators>,
+    first_root: Option<FirstRoot>,
+    /// Has the audit log.
+    pub(crate) access: Access,
     feeds: Arc<Feeds>,
     stream_ends: Arc<StreamEnds>,
     pub(crate) commons: Arc<Commons>,
@@ -80,6 +84,8 @@ impl Keyspaces {
             progress_interval,
             quota: 0,
             operators: None,
+            first_root: None,
+            access: Access::default(),
             feeds,
             stream_ends: Arc::default(),
             stopping,
@@ -131,11 +137,18 @@ impl Keyspaces {
     }
 
     /// The same, with a keyspace whose users may change the cluster's nodes, and whose attempts `access` notes.
-    /// Default: none may.
+    /// Default: none may. It also notes all changes of users and roles.
     #[must_use]
     pub fn with_operators(mut self, keyspace: Option<String>, access: &Access) -> Self {
         self.operators = keyspace.map(|name| Operators::new(name.into(), access.clone()));
+        self.access = access.clone();
         self
+    }
+
+    /// The same, where no keyspace is served without authentication if a root is given. Default: none.
+    #[must_use]
+    pub fn closed_by(self, first_root: Option<FirstRoot>) -> Self {
+        Self { first_root, ..self }
     }
 
     /// The same, for an endpoint that serves `keyspace` alone, on every node at its URL.
@@ -198,6 +211,11 @@ impl Keyspaces {
                 status = of_keyspace => status,
             }
         }
+    }
+
+    /// Whether every keyspace must have authentication.
+    pub(crate) fn are_closed(&self) -> bool {
+        self.first_root.is_some()
     }
 
     pub(crate) fn is_isolating(&self) -> bool {
@@ -336,6 +354,12 @@ impl Keyspaces {
         let mut keyspace = self.handle(group, caller, requires_leader);
         if requires_leader && keyspace.is_leaderless() {
             return Err(statuses::no_leader());
+        }
+        if let Some(root) = self.first_root.as_ref().filter(|root| !root.is_closed(&keyspace)) {
+            if !self.has_leases_and_users() {
+                return Err(Status::unavailable("polyraft: the cluster cannot have users yet"));
+            }
+            Box::pin(root.close(&self.own(keyspace.group.clone()))).await?;
         }
         if !keyspace.caller.token.is_empty() && self.commons.has_proofs() {
             Box::pin(keyspace.check_token()).await?;

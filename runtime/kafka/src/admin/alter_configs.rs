@@ -19,7 +19,7 @@ use crate::protocol::incremental_alter_configs::{
     AlterConfigsResource, AlterConfigsResourceResponse, AlterableConfig,
     IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
 };
-use crate::security::Caller;
+use crate::security::{Caller, Operation};
 use crate::topic_settings::cluster_defaults;
 use crate::topic_settings::{
     RETENTION_HOLD_SETTING, SETTINGS, Setting, check_together, items, quoted,
@@ -119,15 +119,15 @@ impl Alteration<'_> {
         check_form(&asked.configs).await?;
         let name = &asked.resource_name;
         match asked.resource_type {
-            TOPIC => failure::require_topic_admin(self.caller, name)?,
+            TOPIC => failure::require_on_topic(self.caller, Operation::AlterConfigs, name)?,
             BROKER if name.is_empty() => {
-                failure::require_cluster_admin(self.caller)?;
+                failure::require_on_cluster(self.caller, Operation::AlterConfigs)?;
                 return self
                     .alter_defaults(registry.map_err(Failure::clone)?, &asked.configs)
                     .await;
             }
             BROKER => {
-                return failure::require_cluster_admin(self.caller)
+                return failure::require_on_cluster(self.caller, Operation::AlterConfigs)
                     .and_then(|()| check_broker(asked));
             }
             other => return Err(describe_configs::unsupported(other)),

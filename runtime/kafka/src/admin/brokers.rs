@@ -11,7 +11,7 @@ use crate::protocol::ErrorCode;
 use crate::protocol::describe_cluster::{
     DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse,
 };
-use crate::security::{Caller, Resource, Right};
+use crate::security::{Caller, Operation, Resource};
 
 /// The operations of a client that has not asked for them.
 pub const OPERATIONS_OMITTED: i32 = i32::MIN;
@@ -19,18 +19,6 @@ pub const OPERATIONS_OMITTED: i32 = i32::MIN;
 // Kafka's types of endpoints.
 const BROKERS: i8 = 1;
 const CONTROLLERS: i8 = 2;
-
-// One bit for each of Kafka's ACL operations.
-const READ: i32 = 1 << 3;
-const WRITE: i32 = 1 << 4;
-const CREATE: i32 = 1 << 5;
-const DELETE: i32 = 1 << 6;
-const ALTER: i32 = 1 << 7;
-const DESCRIBE: i32 = 1 << 8;
-const CLUSTER_ACTION: i32 = 1 << 9;
-const DESCRIBE_CONFIGS: i32 = 1 << 10;
-const ALTER_CONFIGS: i32 = 1 << 11;
-const IDEMPOTENT_WRITE: i32 = 1 << 12;
 
 /// Lists the brokers. It needs no grant.
 pub async fn describe_cluster(
@@ -61,7 +49,8 @@ pub async fn describe_cluster(
             ..Default::default()
         };
     }
-    let brokers = cluster.brokers();
+    let listener = caller.listener.as_deref();
+    let brokers = cluster.brokers(listener);
     let describe = |is_fenced| {
         move |Broker { id, host, port, rack }| DescribeClusterBroker {
             broker_id: id,
@@ -72,7 +61,9 @@ pub async fn describe_cluster(
         }
     };
     let members = cluster.members().into_iter().filter(|_| request.include_fenced_brokers);
-    let down = members.filter_map(|node| cluster.broker(node)).filter(|it| !brokers.contains(it));
+    let down = members
+        .filter_map(|node| cluster.broker(node, listener))
+        .filter(|it| !brokers.contains(it));
     DescribeClusterResponse {
         cluster_id: cluster.id(),
         controller_id: controller(cluster, &brokers),
@@ -119,18 +110,17 @@ fn best_linked(
 
 /// What the caller may do with the cluster.
 pub fn cluster_operations(caller: &Caller) -> i32 {
-    let all = CREATE | ALTER | DESCRIBE | CLUSTER_ACTION | DESCRIBE_CONFIGS | ALTER_CONFIGS;
-    if caller.may(Right::Admin, Resource::Cluster) { all | IDEMPOTENT_WRITE } else { 0 }
+    use Operation::*;
+    let all =
+        [Create, Alter, Describe, ClusterAction, DescribeConfigs, AlterConfigs, IdempotentWrite];
+    caller.bits_of(&all, Resource::Cluster)
 }
 
-/// What the caller may do with a topic that it may see.
+/// What the caller may do with a topic.
 pub fn topic_operations(caller: &Caller, name: &str) -> i32 {
-    let with = |right, bits| if caller.may(right, Resource::Topic(name)) { bits } else { 0 };
-    DESCRIBE
-        | DESCRIBE_CONFIGS
-        | with(Right::Read, READ)
-        | with(Right::Write, WRITE)
-        | with(Right::Admin, CREATE | DELETE | ALTER | ALTER_CONFIGS)
+    use Operation::*;
+    let all = [Read, Write, Create, Delete, Alter, Describe, DescribeConfigs, AlterConfigs];
+    caller.bits_of(&all, Resource::Topic(name))
 }
 
 #[cfg(test)]

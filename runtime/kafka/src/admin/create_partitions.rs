@@ -15,7 +15,7 @@ use crate::protocol::create_partitions::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic,
     CreatePartitionsTopicResult,
 };
-use crate::security::Caller;
+use crate::security::{Caller, Operation};
 
 /// Adds partitions to topics, and waits for their leaders.
 pub async fn create_partitions(
@@ -33,7 +33,7 @@ pub async fn create_partitions(
             if is_repeated {
                 return Err(Failure::duplicate("topic"));
             }
-            failure::require_topic_admin(caller, &asked.name)?;
+            failure::require_on_topic(caller, Operation::Alter, &asked.name)?;
             let registry = registry.as_ref().map_err(Failure::clone)?;
             let topic = names::topic(registry, &asked.name)?;
             let pins = check(registry, topic, &asked)?;

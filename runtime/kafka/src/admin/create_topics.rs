@@ -17,7 +17,7 @@ use crate::protocol::create_topics::{
     CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreateTopicsRequest,
     CreateTopicsResponse,
 };
-use crate::security::Caller;
+use crate::security::{Caller, Operation};
 
 /// The most partitions that one request adds, as in Kafka.
 pub const PARTITIONS_MAX: usize = 10_000;
@@ -33,10 +33,12 @@ pub async fn create_topics(
     let (mut allowed, mut refused) = (Vec::new(), Vec::new());
     for (asked, is_repeated) in names::distinct(request.topics, |it| it.name.clone()).await {
         consume_budget().await;
-        match failure::require_topic_admin(caller, &asked.name) {
+        match failure::require_on_topic(caller, Operation::Create, &asked.name) {
             _ if is_repeated => refused.push(failed(asked.name, Failure::duplicate("topic"))),
-            Err(failure) => refused.push(failed(asked.name, failure)),
-            Ok(()) => allowed.push(asked),
+            Err(failure) if !caller.may_create(&asked.name) => {
+                refused.push(failed(asked.name, failure));
+            }
+            _ => allowed.push(asked),
         }
     }
     let outcomes: Vec<_> = if request.validate_only {

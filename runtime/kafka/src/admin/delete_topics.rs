@@ -16,7 +16,7 @@ use crate::protocol::ErrorCode;
 use crate::protocol::delete_topics::{
     DeletableTopicResult, DeleteTopicState, DeleteTopicsRequest, DeleteTopicsResponse,
 };
-use crate::security::{Caller, Resource};
+use crate::security::{Caller, Operation, Resource};
 
 /// Their deletions share entries of the registry.
 const DELETED_AT_ONCE: usize = 64;
@@ -64,7 +64,7 @@ fn find<'a>(
         (Some(name), 0) => {
             let topic = names::topic(registry, name);
             if topic.is_ok() || !may_see(name) {
-                failure::require_topic_admin(caller, name)?;
+                failure::require_on_topic(caller, Operation::Delete, name)?;
             }
             let topic = topic?;
             asked.topic_id = topic.id().get();
@@ -74,7 +74,7 @@ fn find<'a>(
             let unknown = || Failure::new(ErrorCode::UNKNOWN_TOPIC_ID, "no topic has this id");
             let topic = names::topic_by_id(registry, id).ok_or_else(unknown)?;
             asked.name = may_see(topic.name()).then(|| topic.name().to_owned());
-            failure::require_topic_admin(caller, topic.name()).map(|()| topic)
+            failure::require_on_topic(caller, Operation::Delete, topic.name()).map(|()| topic)
         }
         _ => Err(Failure::invalid_request("give either the name or the id of a topic")),
     }

@@ -15,7 +15,7 @@ use crate::protocol::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
     DescribeConfigsResponse, DescribeConfigsResult, DescribeConfigsSynonym,
 };
-use crate::security::{Caller, Resource};
+use crate::security::{Caller, Operation};
 use crate::settings::KafkaSettings;
 use crate::topic_settings::cluster_defaults::{self, ClusterDefaults, PARTITIONS, REPLICAS};
 use crate::topic_settings::{Rule, SETTINGS, Setting, quoted};
@@ -125,16 +125,13 @@ fn entries(
 ) -> Result<Vec<Entry>, Failure> {
     let name = &asked.resource_name;
     match asked.resource_type {
-        TOPIC if !caller.may_see(Resource::Topic(name)) => Err(Failure::new(
-            ErrorCode::TOPIC_AUTHORIZATION_FAILED,
-            "this needs a grant on the topic",
-        )),
         TOPIC => {
+            failure::require_on_topic(caller, Operation::DescribeConfigs, name)?;
             names::check(name)?;
             Ok(topic_entries(registry, names::topic(registry, name)?.config()).collect())
         }
         BROKER => {
-            failure::require_cluster_admin(caller)?;
+            failure::require_on_cluster(caller, Operation::DescribeConfigs)?;
             let own = cluster.own_id().to_string();
             match name.as_str() {
                 "" => {
@@ -185,7 +182,7 @@ fn broker_entries(cluster: &Cluster, registry: &Registry) -> Vec<Entry> {
         fact("delete.topic.enable", &true, BOOLEAN, "Topics can always be deleted."),
         fact("node.id", &id, INT, "The node's id."),
     ];
-    if let Some(own) = cluster.broker(cluster.node.id()) {
+    if let Some(own) = cluster.broker(cluster.node.id(), None) {
         let address = listener(settings, &own);
         entries.push(fact("advertised.listeners", &address, LIST, "Where clients reach it."));
         entries.extend(own.rack.map(|it| fact("broker.rack", &it, STRING, "Its rack or zone.")));

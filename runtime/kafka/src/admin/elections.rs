@@ -18,7 +18,7 @@ use crate::protocol::elect_leaders::{
     ElectLeadersRequest, ElectLeadersResponse, PartitionResult, ReplicaElectionResult,
     TopicPartitions,
 };
-use crate::security::Caller;
+use crate::security::{Caller, Operation};
 
 // Kafka's types of elections.
 const PREFERRED: i8 = 0;
@@ -37,12 +37,12 @@ pub async fn elect_leaders(
     request: ElectLeadersRequest,
 ) -> ElectLeadersResponse {
     let (calls, kind) = (RegistryCalls::new(cluster, request.timeout_ms), request.election_type);
-    let registry = match failure::require_cluster_admin(caller) {
+    let registry = match failure::require_on_cluster(caller, Operation::Alter) {
         Ok(()) if matches!(kind, PREFERRED | UNCLEAN) => calls.read().await,
         Ok(()) => Err(Failure::invalid_request(format!("election type {kind}: use 0 or 1"))),
         Err(denied) => Err(denied),
     };
-    let (brokers, is_for_all) = (cluster.brokers(), request.topic_partitions.is_none());
+    let (brokers, is_for_all) = (cluster.brokers(None), request.topic_partitions.is_none());
     let asked = request.topic_partitions.or_else(|| registry.as_deref().ok().map(all_partitions));
     let (mut results, transfers) = plan(asked.unwrap_or_default(), is_for_all, |topic, index| {
         let registry = registry.as_ref().map_err(Failure::clone)?;

@@ -7,7 +7,7 @@ use polyraft::{MetadataError, RegistryError, RegistryRefusal};
 
 use crate::cluster::Unavailable;
 use crate::protocol::ErrorCode;
-use crate::security::{Caller, Resource, Right};
+use crate::security::{Caller, Operation, Resource};
 use crate::topic_settings::quoted;
 
 /// An error for a client.
@@ -53,21 +53,32 @@ pub fn fields<T>(outcome: Result<T, Failure>) -> (ErrorCode, Option<String>) {
     }
 }
 
-/// Requires the right to administer a topic.
-pub fn require_topic_admin(caller: &Caller, name: &str) -> Result<(), Failure> {
-    let why = "this needs a grant of admin on the topic";
-    match caller.may(Right::Admin, Resource::Topic(name)) {
+/// Requires an operation on a topic.
+pub fn require_on_topic(caller: &Caller, operation: Operation, name: &str) -> Result<(), Failure> {
+    match caller.may(operation, Resource::Topic(name)) {
         true => Ok(()),
-        false => Err(Failure::new(ErrorCode::TOPIC_AUTHORIZATION_FAILED, why)),
+        false => {
+            let grant = if operation == Operation::DescribeConfigs {
+                "a grant"
+            } else {
+                "a grant of admin"
+            };
+            let why = format!("this needs {grant} or the ACL {operation:?} on the topic");
+            Err(Failure::new(ErrorCode::TOPIC_AUTHORIZATION_FAILED, why))
+        }
     }
 }
 
-/// Requires the right to administer the cluster.
-pub fn require_cluster_admin(caller: &Caller) -> Result<(), Failure> {
-    let why = "this needs a grant of admin on all topics";
-    match caller.may(Right::Admin, Resource::Cluster) {
+/// Requires an operation on the cluster.
+pub fn require_on_cluster(caller: &Caller, operation: Operation) -> Result<(), Failure> {
+    match caller.may(operation, Resource::Cluster) {
         true => Ok(()),
-        false => Err(Failure::new(ErrorCode::CLUSTER_AUTHORIZATION_FAILED, why)),
+        false => {
+            let why = format!(
+                "this needs a grant of admin on all topics, or the ACL {operation:?} on the cluster"
+            );
+            Err(Failure::new(ErrorCode::CLUSTER_AUTHORIZATION_FAILED, why))
+        }
     }
 }
 

@@ -14,14 +14,15 @@ use super::create_topics;
 use super::names::{self, Partition};
 use super::registry_calls::RegistryCalls;
 use super::replicas::{Replicas, broker_id};
+use crate::audit;
 use crate::cluster::{Broker, Cluster};
-use crate::protocol::ErrorCode;
 use crate::protocol::create_topics::CreatableTopic;
 use crate::protocol::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker,
     MetadataResponsePartition, MetadataResponseTopic,
 };
-use crate::security::{Caller, Resource, Right};
+use crate::protocol::{ApiKey, ErrorCode};
+use crate::security::{Caller, Resource};
 
 /// Topics that one request creates. The client asks again for the others.
 const CREATED_MAX: usize = 100;
@@ -44,7 +45,8 @@ pub async fn metadata(
         None => all_topics(cluster, caller).await,
         Some(asked) => named_topics(cluster, caller, version, asked, may_create).await,
     };
-    let view = View { cluster, registry: &registry, brokers: cluster.brokers() };
+    let view =
+        View { cluster, registry: &registry, brokers: cluster.brokers(caller.listener.as_deref()) };
     let mut topics = Vec::new();
     for mut answer in answers {
         view.add_partitions(&mut answer).await;
@@ -132,7 +134,7 @@ async fn create_missing(
         answers.iter().filter(|it| is_unknown(it)).filter_map(|it| it.name.as_ref()).filter(is_free)
     {
         consume_budget().await;
-        if !caller.may(Right::Write, Resource::Topic(name)) {
+        if !caller.may_create_by_use(name) {
             codes.insert(name.clone(), ErrorCode::TOPIC_AUTHORIZATION_FAILED);
         } else if missing.len() < created_max(cluster.default_partitions(registry)) {
             let (name, num_partitions, replication_factor) = (name.clone(), -1, -1);
@@ -146,6 +148,10 @@ async fn create_missing(
     }
     let calls = RegistryCalls::new(cluster, CREATE_TIMEOUT_MS);
     for (asked, outcome) in missing.iter().zip(create_topics::create(calls, &missing).await) {
+        if outcome.is_ok() {
+            let created = format!("creates topic {:?}", asked.name);
+            audit::note(cluster, caller, ApiKey::Metadata, created).await;
+        }
         let code = match outcome.map_err(|failure| failure.code) {
             Ok(_) | Err(ErrorCode::REQUEST_TIMED_OUT | ErrorCode::TOPIC_ALREADY_EXISTS) => {
                 ErrorCode::LEADER_NOT_AVAILABLE

@@ -27,7 +27,7 @@ use crate::protocol::list_partition_reassignments::{
     ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
     ListPartitionReassignmentsTopics, OngoingPartitionReassignment, OngoingTopicReassignment,
 };
-use crate::security::Caller;
+use crate::security::{Caller, Operation};
 use crate::topic_settings::MIN_IN_SYNC;
 
 /// Starts or cancels moves. It does not wait for the data.
@@ -40,7 +40,7 @@ pub async fn alter_partition_reassignments(
     let (calls, mut responses) = (RegistryCalls::new(cluster, request.timeout_ms), Vec::new());
     let may_resize = request.allow_replication_factor_change;
     let outcome = async {
-        failure::require_cluster_admin(caller)?;
+        failure::require_on_cluster(caller, Operation::Alter)?;
         let (registry, mut seen) = (calls.read().await?, HashSet::new());
         for topic in request.topics {
             consume_budget().await;
@@ -206,7 +206,7 @@ pub async fn list_partition_reassignments(
 ) -> ListPartitionReassignmentsResponse {
     let mut moving = BTreeMap::<String, BTreeMap<u32, _>>::new();
     let outcome = async {
-        failure::require_cluster_admin(caller)?;
+        failure::require_on_cluster(caller, Operation::Describe)?;
         let registry = RegistryCalls::new(cluster, request.timeout_ms).read().await?;
         for partition in select(&registry, request.topics).await {
             consume_budget().await;

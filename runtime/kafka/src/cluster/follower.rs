@@ -8,7 +8,7 @@ use prost::Message;
 use tokio::time::{sleep, timeout};
 
 use super::machine::{Command, PutBroker, Rows};
-use super::{Cluster, Shared};
+use super::{Cluster, Shared, WITH_ACLS};
 
 /// After a call that has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -73,7 +73,10 @@ impl Cluster {
         let node = self.node.id().get();
         loop {
             let group = self.await_group().await;
-            let row = own.borrow_and_update().clone();
+            let mut row = own.borrow_and_update().clone();
+            if self.node.cluster_version() < WITH_ACLS {
+                row.listeners.clear();
+            }
             let is_current = shared.borrow_and_update().brokers.get(&node) == Some(&row);
             if !is_current {
                 let put = Command::PutBroker(PutBroker { node, row });

@@ -35,6 +35,35 @@ pub struct BrokerRow {
     /// Its clients must sign in.
     #[prost(bool, tag = "4")]
     pub sasl: bool,
+    /// From cluster version 15 on. Earlier releases would store the row without them.
+    #[prost(message, repeated, tag = "5")]
+    pub listeners: Vec<ListenerRow>,
+}
+
+/// One of a node's further listeners.
+#[derive(Clone, PartialEq, Message)]
+pub struct ListenerRow {
+    #[prost(string, tag = "1")]
+    pub name: String,
+    #[prost(string, tag = "2")]
+    pub host: String,
+    #[prost(uint32, tag = "3")]
+    pub port: u32,
+    #[prost(bool, tag = "4")]
+    pub sasl: bool,
+}
+
+impl BrokerRow {
+    /// The host and port of the listener with this name, or of the first one.
+    pub fn address(&self, listener: Option<&str>) -> Option<(String, u32)> {
+        let (host, port) = match listener {
+            None => (&self.host, self.port),
+            Some(name) => {
+                self.listeners.iter().find(|it| it.name == name).map(|it| (&it.host, it.port))?
+            }
+        };
+        (!host.is_empty()).then(|| (host.clone(), port))
+    }
 }
 
 /// The whole state, and the answer to every query. A query of 8 bytes gets no users if they still have that version.

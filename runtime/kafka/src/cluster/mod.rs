@@ -28,13 +28,15 @@ use polyraft::{
     GroupHandle, Impairment, Node, NodeId, PartitionName, Registry, Response, Role, Term, TopicId,
     with_causes,
 };
+use polyraft_service::access::Access;
 use tokio::sync::{Mutex, watch};
 
-pub use self::machine::ClusterMachine;
 use self::machine::{BrokerRow, Command, PRODUCER_IDS, SwapUser};
+pub use self::machine::{ClusterMachine, ListenerRow};
 pub use self::topic_key::TopicKey;
 use self::users::ConfirmedUsers;
 pub use self::users::Users;
+use crate::security::FirstUser;
 use crate::settings::KafkaSettings;
 use crate::topic_settings::cluster_defaults::ClusterDefaults;
 pub use crate::topic_settings::cluster_defaults::{CLUSTER_KIND, CLUSTER_TOPIC};
@@ -45,6 +47,8 @@ pub const PARTITION_KIND: &str = "kafka";
 pub const GROUPS_KIND: &str = "kafka-groups";
 /// The cluster version from which every node has this service.
 pub const CLUSTER_VERSION: u32 = 10;
+/// The one from which every node enforces ACLs, knows passwords of one mechanism, and stores further listeners.
+pub const WITH_ACLS: u32 = 15;
 /// Of a topic that is created without a number, once the cluster has as many nodes.
 pub const DEFAULT_VOTERS: u8 = 3;
 
@@ -94,6 +98,10 @@ pub struct Cluster {
     pub node: Node,
     /// The defaults on a node without a listener.
     pub settings: KafkaSettings,
+    /// The roles of the admin interface, and the audit log.
+    pub access: Access,
+    /// It is added if the cluster has never had a user.
+    pub first_user: Option<FirstUser>,
     own: watch::Sender<BrokerRow>,
     shared: watch::Sender<Shared>,
     confirmed_users: ConfirmedUsers,
@@ -124,20 +132,43 @@ pub fn leader_epoch(topic: TopicId, term: Term) -> i32 {
 
 impl Cluster {
     /// `advertised` is the host and port of this node's listener, if it has one. [`Self::run`] must be spawned.
+    #[cfg(any(test, feature = "simulation"))]
     pub(crate) fn new(
         node: Node,
         settings: KafkaSettings,
         advertised: Option<(String, u16)>,
     ) -> Arc<Self> {
+        Arc::new(Self::with_listeners(node, settings, advertised, Vec::new()))
+    }
+
+    /// The same with further listeners. Its public fields can still be set.
+    pub(crate) fn with_listeners(
+        node: Node,
+        settings: KafkaSettings,
+        advertised: Option<(String, u16)>,
+        listeners: Vec<ListenerRow>,
+    ) -> Self {
         let (host, port) = advertised.unwrap_or_default();
         let own = watch::Sender::new(BrokerRow {
             host,
             port: port.into(),
             is_full: false,
             sasl: settings.sasl,
+            listeners,
         });
-        let (shared, confirmed_users, creating, producer_ids) = Default::default();
-        Arc::new(Self { node, settings, own, shared, confirmed_users, creating, producer_ids })
+        let (access, first_user, shared, confirmed_users, creating, producer_ids) =
+            Default::default();
+        Self {
+            node,
+            settings,
+            access,
+            first_user,
+            own,
+            shared,
+            confirmed_users,
+            creating,
+            producer_ids,
+        }
     }
 
     /// Kafka's cluster id: the cluster's name.
@@ -151,8 +182,8 @@ impl Cluster {
     }
 
     /// The brokers that this node or one of its peers reaches, by id. A node that is cut off from most names all, or its clients
-    /// would forget the others.
-    pub fn brokers(&self) -> Vec<Broker> {
+    /// would forget the others. Each has the address of the listener with this name, or of its first one.
+    pub fn brokers(&self, listener: Option<&str>) -> Vec<Broker> {
         let (mut nodes, mut members) = (self.live_nodes(), self.members());
         // Those that a recovery has given up are known to be gone.
         let registry = self.node.metadata();
@@ -165,7 +196,7 @@ impl Cluster {
                 nodes.insert(peer);
             }
         }
-        nodes.into_iter().filter_map(|node| self.broker(node)).collect()
+        nodes.into_iter().filter_map(|node| self.broker(node, listener)).collect()
     }
 
     /// The registry as a quorum confirms it, if that takes only a moment.
@@ -207,14 +238,14 @@ impl Cluster {
         metadata.nodes().iter().filter(|(_, it)| it.is_member()).map(|(node, _)| *node).collect()
     }
 
-    /// The broker on `node`, live or not.
-    pub fn broker(&self, node: NodeId) -> Option<Broker> {
-        let row = match node == self.node.id() {
-            true => self.own.borrow().clone(),
-            false => self.shared.borrow().brokers.get(&node.get())?.clone(),
-        };
-        let id = i32::try_from(node.get()).ok().filter(|_| !row.host.is_empty())?;
-        Some(Broker { id, host: row.host, port: row.port as i32, rack: self.rack(node) })
+    /// The broker on `node`, live or not, if it has such a listener.
+    pub fn broker(&self, node: NodeId, listener: Option<&str>) -> Option<Broker> {
+        let (host, port) = match node == self.node.id() {
+            true => self.own.borrow().address(listener),
+            false => self.shared.borrow().brokers.get(&node.get())?.address(listener),
+        }?;
+        let id = i32::try_from(node.get()).ok()?;
+        Some(Broker { id, host, port: port as i32, rack: self.rack(node) })
     }
 
     fn rack(&self, node: NodeId) -> Option<String> {

@@ -51,7 +51,7 @@ impl TestCluster {
         let tasks = brokers.iter().cloned().map(Cluster::run).collect();
         for broker in &brokers {
             until(async || {
-                broker.ready().await.ok().filter(|()| broker.brokers().len() == brokers.len())
+                broker.ready().await.ok().filter(|()| broker.brokers(None).len() == brokers.len())
             })
             .await;
         }

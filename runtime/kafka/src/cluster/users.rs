@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::machine::Rows;
 use super::{Cluster, Unavailable};
+use crate::security::{Changed, UserChange, UserRefusal};
 
 /// The greatest age of the users by which a request is allowed.
 const AGE_MAX: Duration = Duration::from_secs(10);
@@ -61,6 +62,45 @@ impl Cluster {
     /// # Errors
     /// No quorum answers.
     pub async fn read_users(&self) -> Result<Users, Unavailable> {
+        let (users, version) = self.read_stored_users().await?;
+        // Once there was any change, it does not come back.
+        let first = self.first_user.as_ref().filter(|_| users.is_empty() && version == 0);
+        let Some(first) = first else { return Ok(users) };
+        let (name, user) = first.stored().map_err(Unavailable::of)?;
+        if self.swap_user(name, None, user).await? {
+            tracing::warn!(
+                name,
+                "Kafka has no users, so that of server.kafka.first_user_file is added"
+            );
+        }
+        Ok(self.read_stored_users().await?.0)
+    }
+
+    /// Starts again whenever another change of the user came first. Returns the outcome in words, or the rule that it breaks.
+    ///
+    /// # Errors
+    /// No quorum answers. It is safe to try again.
+    pub async fn change_user(
+        &self,
+        name: &str,
+        change: &UserChange,
+    ) -> Result<Result<String, UserRefusal>, Unavailable> {
+        loop {
+            let users = self.read_users().await?;
+            let Changed { user, outcome } = match change.apply(&users, name) {
+                Ok(changed) => changed,
+                Err(refusal) => return Ok(Err(refusal)),
+            };
+            let old = users.get(name).cloned();
+            if old == user || self.swap_user(name, old, user).await? {
+                tracing::info!(outcome, "a change of a Kafka user is done");
+                return Ok(Ok(outcome));
+            }
+        }
+    }
+
+    /// With their version.
+    async fn read_stored_users(&self) -> Result<(Users, u64), Unavailable> {
         let (followed, copy) = {
             let shared = self.shared.borrow();
             (shared.users_version, shared.users.clone())
@@ -74,7 +114,7 @@ impl Cluster {
             let versions = [rows.users_version, followed];
             *last = Some(Confirmed { users: users.clone(), asked, versions });
         }
-        Ok(users)
+        Ok((users, rows.users_version))
     }
 
     /// The users by which a request is allowed. It waits only if the confirmed copy is too old.

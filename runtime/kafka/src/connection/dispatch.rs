@@ -12,9 +12,10 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::frames::Frame;
-use super::{End, Pending, Reply, Server};
+use super::{End, ListenerRules, Pending, Reply, Server};
 use super::{redirect, versions};
 use crate::admin;
+use crate::audit;
 use crate::cluster::{Unavailable, Users};
 use crate::log::order::ProduceOrder;
 use crate::log::produce::Source;
@@ -37,6 +38,9 @@ const REFUSAL_PAUSE: Duration = Duration::from_millis(100);
 /// One connection's.
 pub struct Dispatcher {
     server: Arc<Server>,
+    rules: ListenerRules,
+    /// The common name of the client's certificate.
+    certified: Option<Arc<str>>,
     /// `None` only while a blocking thread has it.
     session: Option<Session>,
     order: ProduceOrder,
@@ -118,15 +122,15 @@ async fn stopped(mut stop: watch::Receiver<bool>) {
 }
 
 impl Dispatcher {
-    pub fn new(server: Arc<Server>, connection: &Connection) -> Self {
+    pub fn new(server: Arc<Server>, rules: ListenerRules, connection: &Connection) -> Self {
         let certified = connection.user.as_ref().map(|user| user.0.clone());
-        let session = match server.logs.cluster.settings.sasl {
-            true => Session::new(connection.peer, connection.is_tls, certified),
+        let session = match rules.sasl {
+            true => Session::new(connection.peer, connection.is_tls, certified.clone()),
             false => Session::open(connection.peer),
         };
         let (order, opened) = (ProduceOrder::default(), Instant::now());
         let (ahead, stop) = (Arc::default(), connection.stop.clone());
-        Self { server, session: Some(session), order, ahead, opened, stop }
+        Self { server, rules, certified, session: Some(session), order, ahead, opened, stop }
     }
 
     pub fn is_authenticated(&self) -> bool {
@@ -200,12 +204,16 @@ impl Dispatcher {
         }
         let cluster = &self.server.logs.cluster;
         cluster.ready().await.map_err(cannot_serve)?;
-        let users = match cluster.settings.sasl {
+        let users = match self.rules.sasl {
             true => cluster.users_for_request().await.map_err(cannot_serve)?,
             false => Users::default(),
         };
         let caller = self.session()?.caller(&users, client_id);
-        caller.ok_or_else(|| unauthenticated("its user was removed, or has a new password"))
+        let mut caller =
+            caller.ok_or_else(|| unauthenticated("its user was removed, or has a new password"))?;
+        caller.listener = self.rules.name.clone();
+        caller.user = caller.user.or_else(|| self.certified.clone());
+        Ok(caller)
     }
 
     /// Takes a step of SASL on a blocking thread: hashing a password takes milliseconds.
@@ -272,6 +280,34 @@ fn api_versions(mut call: Call) -> Result<Reply, End> {
     Ok(call.reply::<ApiVersionsRequest>(&versions::answer(call.version, error_code)))
 }
 
+/// Calls the handler of a request: one that may redirect its client, one that is audited, or any other.
+macro_rules! handlers {
+    (
+        $server:ident, $call:ident, $caller:ident, $opened:ident;
+        lookups { $($lookup:ident => $finder:path, $($place:ident).+;)* }
+        changes { $($change:ident => $changer:path, $($subject:ident).+;)* }
+        $($key:ident => $handler:path, $($context:ident).+;)*
+    ) => {{
+        let (server, call, caller, opened) = ($server, $call, $caller, $opened);
+        let version = call.version;
+        match call.key {
+            $(ApiKey::$lookup => {
+                let cluster = server.logs.cluster.clone();
+                let find = |it| async move { $finder(&server.$($place).+, &caller, version, it).await };
+                call.later_ending(find, move |answer| redirect::after(&cluster, answer, opened))
+            })*
+            $(ApiKey::$change => call.later(|it| async move {
+                let change = |it| $changer(&server.$($subject).+, &caller, version, it);
+                audit::around(&server.logs.cluster, &caller, it, change).await
+            }),)*
+            $(ApiKey::$key => call.later(|it| async move { $handler(&server.$($context).+, &caller, version, it).await }),)*
+            ApiKey::ApiVersions | ApiKey::SaslHandshake | ApiKey::SaslAuthenticate | ApiKey::Produce | ApiKey::Fetch => {
+                unreachable!("dispatch serves these")
+            }
+        }
+    }};
+}
+
 /// The APIs whose handlers have the same form.
 fn handle(
     server: Arc<Server>,
@@ -279,37 +315,33 @@ fn handle(
     caller: Caller,
     opened: Instant,
 ) -> Result<Pending, End> {
-    let version = call.version;
-    macro_rules! handlers {
-        (
-            lookups { $($lookup:ident => $finder:path, $($place:ident).+;)* }
-            $($key:ident => $handler:path, $($context:ident).+;)*
-        ) => {
-            match call.key {
-                $(ApiKey::$lookup => {
-                    let cluster = server.logs.cluster.clone();
-                    let find = |it| async move { $finder(&server.$($place).+, &caller, version, it).await };
-                    call.later_ending(find, move |answer| redirect::after(&cluster, answer, opened))
-                })*
-                $(ApiKey::$key => call.later(|it| async move { $handler(&server.$($context).+, &caller, version, it).await }),)*
-                ApiKey::ApiVersions | ApiKey::SaslHandshake | ApiKey::SaslAuthenticate | ApiKey::Produce | ApiKey::Fetch => {
-                    unreachable!("dispatch serves these")
-                }
-            }
-        };
-    }
     use crate::consumers::Coordinators as Groups;
     use crate::log::Logs;
     handlers! {
+        server, call, caller, opened;
         lookups {
             Metadata => admin::metadata, logs.cluster;
             DescribeCluster => admin::describe_cluster, logs.cluster;
             FindCoordinator => Groups::find_coordinator, coordinators;
             InitProducerId => Logs::init_producer_id, logs;
         }
+        changes {
+            DeleteRecords => Logs::delete_records, logs;
+            DeleteGroups => Groups::delete_groups, coordinators;
+            OffsetDelete => Groups::offset_delete, coordinators;
+            CreateTopics => admin::create_topics, logs.cluster;
+            DeleteTopics => admin::delete_topics, logs.cluster;
+            CreatePartitions => admin::create_partitions, logs.cluster;
+            AlterConfigs => admin::alter_configs, logs.cluster;
+            IncrementalAlterConfigs => admin::incremental_alter_configs, logs.cluster;
+            ElectLeaders => admin::elect_leaders, logs.cluster;
+            AlterPartitionReassignments => admin::alter_partition_reassignments, logs.cluster;
+            CreateAcls => admin::create_acls, logs.cluster;
+            DeleteAcls => admin::delete_acls, logs.cluster;
+            AlterUserScramCredentials => admin::alter_user_scram_credentials, logs.cluster;
+        }
         ListOffsets => Logs::list_offsets, logs;
         OffsetForLeaderEpoch => Logs::offset_for_leader_epoch, logs;
-        DeleteRecords => Logs::delete_records, logs;
         DescribeLogDirs => Logs::describe_log_dirs, logs;
         JoinGroup => Groups::join_group, coordinators;
         SyncGroup => Groups::sync_group, coordinators;
@@ -319,16 +351,10 @@ fn handle(
         OffsetFetch => Groups::offset_fetch, coordinators;
         ListGroups => Groups::list_groups, coordinators;
         DescribeGroups => Groups::describe_groups, coordinators;
-        DeleteGroups => Groups::delete_groups, coordinators;
-        OffsetDelete => Groups::offset_delete, coordinators;
-        CreateTopics => admin::create_topics, logs.cluster;
-        DeleteTopics => admin::delete_topics, logs.cluster;
-        CreatePartitions => admin::create_partitions, logs.cluster;
         DescribeConfigs => admin::describe_configs, logs.cluster;
-        AlterConfigs => admin::alter_configs, logs.cluster;
-        IncrementalAlterConfigs => admin::incremental_alter_configs, logs.cluster;
-        ElectLeaders => admin::elect_leaders, logs.cluster;
-        AlterPartitionReassignments => admin::alter_partition_reassignments, logs.cluster;
         ListPartitionReassignments => admin::list_partition_reassignments, logs.cluster;
+        DescribeAcls => admin::describe_acls, logs.cluster;
+        DescribeClientQuotas => admin::describe_client_quotas, logs.cluster;
+        DescribeUserScramCredentials => admin::describe_user_scram_credentials, logs.cluster;
     }
 }

@@ -57,6 +57,15 @@ pub struct Server {
     warned: Mutex<Option<Instant>>,
 }
 
+/// What differs between the listeners of a node.
+#[derive(Clone)]
+pub struct ListenerRules {
+    /// `None` for the first one.
+    pub name: Option<Arc<str>>,
+    /// Whether its clients must be users.
+    pub sasl: bool,
+}
+
 /// Why a connection ends.
 #[derive(Debug)]
 enum End {
@@ -118,11 +127,18 @@ impl Server {
         })
     }
 
-    /// Serves a connection until its end. After a stop it answers what it has read.
+    /// As [`Self::serve_by`], for the first listener.
+    #[cfg(any(test, feature = "simulation"))]
     pub async fn serve(self: Arc<Self>, connection: Connection) {
+        let rules = ListenerRules { name: None, sasl: self.logs.cluster.settings.sasl };
+        self.serve_by(rules, connection).await;
+    }
+
+    /// Serves a connection until its end. After a stop it answers what it has read.
+    pub async fn serve_by(self: Arc<Self>, rules: ListenerRules, connection: Connection) {
         METERS.connections.increment(1);
         let (_counted, peer) = (Counted, connection.peer);
-        let dispatcher = Dispatcher::new(self.clone(), &connection);
+        let dispatcher = Dispatcher::new(self.clone(), rules, &connection);
         let mut frames = Frames::new(connection.reader, self.memory.clone());
         let (queue, responses) = mpsc::channel(IN_FLIGHT_MAX as usize);
         let mut must_linger = false;

@@ -20,7 +20,7 @@ use super::coordinators::{Coordinators, checked_partition_of};
 use super::rows::PartitionId;
 use crate::cluster::TopicKey;
 use crate::protocol::ErrorCode;
-use crate::security::{Caller, Resource, Right};
+use crate::security::{Caller, Operation, Resource};
 
 /// Longest that a call waits for the registry. Its connection's heartbeats wait behind it.
 const REGISTRY_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -68,8 +68,8 @@ fn has_partitions(registry: &Registry, topic: TopicKey<'_>, indexes: &[i32]) -> 
     indexes.iter().all(|index| partition_id(topic, *index).is_some())
 }
 
-fn check_right(caller: &Caller, right: Right, group: &str) -> Result<(), ErrorCode> {
-    let may = caller.may(right, Resource::Group(group));
+fn check_right(caller: &Caller, operation: Operation, group: &str) -> Result<(), ErrorCode> {
+    let may = caller.may(operation, Resource::Group(group));
     may.then_some(()).ok_or(ErrorCode::GROUP_AUTHORIZATION_FAILED)
 }
 

@@ -2,20 +2,39 @@
 //!
 //! Promise: they cover all nodes of a process, which share one recorder, and forget a coordinator that has ended.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use super::group::Phase;
 
-/// The largest lag of each coordinator in this process.
-static LAGS: Mutex<BTreeMap<u64, u64>> = Mutex::new(BTreeMap::new());
+/// Groups that get a series of their own. A series stays until the process ends.
+const NAMED_MAX: usize = 512;
+/// Half of them are kept for groups with this lag, so that short-lived groups do not take all.
+const NOTABLE_RECORDS: u64 = 1_000;
+/// The label of the series that has the largest lag of all other groups.
+const OTHERS: &str = "(others)";
+
+static LAGS: Mutex<AllLags> =
+    Mutex::new(AllLags { by_coordinator: BTreeMap::new(), named: BTreeSet::new() });
+
+struct AllLags {
+    by_coordinator: BTreeMap<u64, BTreeMap<Arc<str>, Lag>>,
+    named: BTreeSet<Arc<str>>,
+}
+
+/// One group's.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Lag {
+    pub records: u64,
+    pub has_members: bool,
+}
 
 /// Counts one group in its state until it is dropped.
 #[derive(Debug)]
 pub struct GroupCount(Phase);
 
-/// One coordinator's part in the largest lag, until it is dropped.
+/// One coordinator's part in the lags, until it is dropped.
 #[derive(Debug)]
 pub struct LagShare(u64);
 
@@ -25,7 +44,7 @@ pub fn export() {
         groups(phase).increment(0.0);
     }
     count_rebalances(0);
-    LagShare::new().set(0);
+    LagShare::new().set(BTreeMap::new());
 }
 
 pub fn count_rebalances(count: u64) {
@@ -57,20 +76,45 @@ impl LagShare {
         Self(NEXT.fetch_add(1, Ordering::Relaxed))
     }
 
-    pub fn set(&self, records: u64) {
+    /// Replaces the lags of its groups.
+    pub fn set(&self, groups: BTreeMap<Arc<str>, Lag>) {
         let mut lags = LAGS.lock().unwrap_or_else(PoisonError::into_inner);
-        match records {
-            0 => lags.remove(&self.0),
-            _ => lags.insert(self.0, records),
+        match groups.is_empty() {
+            true => lags.by_coordinator.remove(&self.0),
+            false => lags.by_coordinator.insert(self.0, groups),
         };
-        let largest = lags.values().copied().max().unwrap_or(0);
+        let all = lags.by_coordinator.values().flat_map(BTreeMap::values);
+        let largest = all.filter(|lag| lag.has_members).map(|lag| lag.records).max().unwrap_or(0);
         metrics::gauge!("polyraft_kafka_consumer_lag_max_records").set(largest as f64);
+        for (group, records) in lags.series() {
+            metrics::gauge!("polyraft_kafka_consumer_lag_records", "consumer_group" => group)
+                .set(records as f64);
+        }
     }
 }
 
 impl Drop for LagShare {
     fn drop(&mut self) {
-        self.set(0);
+        self.set(BTreeMap::new());
+    }
+}
+
+impl AllLags {
+    /// The value of each series. That of a group that has gone is 0.
+    fn series(&mut self) -> BTreeMap<Arc<str>, u64> {
+        let others = Arc::<str>::from(OTHERS);
+        let known = self.named.iter().chain([&others]);
+        let mut series = BTreeMap::from_iter(known.map(|name| (name.clone(), 0)));
+        for (group, Lag { records, .. }) in self.by_coordinator.values().flatten() {
+            let limit = if *records >= NOTABLE_RECORDS { NAMED_MAX } else { NAMED_MAX / 2 };
+            if self.named.len() < limit {
+                self.named.insert(group.clone());
+            }
+            let name = if self.named.contains(group) { group } else { &others };
+            let value = series.entry(name.clone()).or_default();
+            *value = (*value).max(*records);
+        }
+        series
     }
 }
 
@@ -81,4 +125,25 @@ fn groups(phase: Phase) -> metrics::Gauge {
         Phase::Stable => "stable",
     };
     metrics::gauge!("polyraft_kafka_consumer_groups", "state" => state)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn series_are_bounded_and_small_lags_leave_some_for_large_ones() {
+        let mut lags = AllLags { by_coordinator: BTreeMap::new(), named: BTreeSet::new() };
+        let mut series_with = |prefix: &str, records| {
+            let lag = Lag { records, has_members: false };
+            let groups = (0..1_000).map(|number| (format!("{prefix}{number:03}").into(), lag));
+            lags.by_coordinator.insert(1, groups.collect());
+            lags.series()
+        };
+        let small = series_with("small", 7);
+        assert_eq!((small.len(), small["small000"], small[OTHERS]), (NAMED_MAX / 2 + 1, 7, 7));
+        let large = series_with("large", 5_000);
+        assert_eq!((large.len(), large["small000"]), (NAMED_MAX + 1, 0));
+        assert_eq!((large["large000"], large[OTHERS]), (5_000, 5_000));
+    }
 }

@@ -1,7 +1,7 @@
-//! Lag: how many records the slowest group with members has yet to commit.
+//! Lag: how many records each group has yet to commit.
 //!
 //! Promise: a round asks a bounded number of partitions. The next goes on where it stopped, even within a group, and
-//! other groups keep their last value meanwhile. Nothing is proposed, and no read is linearizable.
+//! other groups keep their last value meanwhile. Groups without members take no reads from the others. Nothing is proposed, and no read is linearizable.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -13,24 +13,31 @@ use tokio::time::{Instant, sleep};
 
 use super::commands::{PartitionOffset, Question};
 use super::coordinator::{Coordinator, Failure};
-use super::gauges::LagShare;
+use super::gauges::{Lag, LagShare};
 use super::group::{Group, Phase};
 use crate::cluster::Cluster;
 use crate::partition::Partition;
 
 const INTERVAL: Duration = Duration::from_secs(15);
-/// Pages of offsets and partitions' ends that one round reads.
+/// Pages of offsets and partitions' ends that one round reads, for groups with members and again for the others.
 const ROUND_READS_MAX: usize = 512;
-/// No read begins later than this in a round.
-const ROUND_MAX: Duration = Duration::from_secs(10);
+/// No read begins later than this in either half of a round.
+const ROUND_MAX: Duration = Duration::from_secs(5);
 /// A partition that takes longer to answer counts as 0.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 /// The lags of one coordinator's groups.
 #[derive(Default)]
 pub struct Lags {
-    by_group: BTreeMap<Arc<str>, u64>,
-    /// The groups that this pass has yet to measure.
+    by_group: BTreeMap<Arc<str>, Lag>,
+    with_members: Pass,
+    without_members: Pass,
+}
+
+/// One measurement of each of some groups.
+#[derive(Default)]
+struct Pass {
+    /// The groups that it has yet to measure.
     waiting: VecDeque<Arc<str>>,
     current: Option<Tally>,
 }
@@ -56,31 +63,54 @@ pub async fn run(coordinator: &Coordinator, cluster: &Cluster) -> Result<(), Fai
 }
 
 impl Lags {
-    /// Measures some groups, and returns the largest lag of all.
+    /// Measures some groups, and returns the lags of all.
     pub async fn round(
         &mut self,
         coordinator: &Coordinator,
         cluster: &Cluster,
-    ) -> Result<u64, Failure> {
-        coordinator.visit(|table| {
-            let has_members = |group: &Group| group.phase() != Phase::Empty;
-            self.by_group.retain(|id, _| table.group(id).is_some_and(has_members));
-            if self.waiting.is_empty() && self.current.is_none() {
-                let groups = table.groups().filter(|(_, group)| has_members(group));
-                self.waiting.extend(groups.map(|(id, _)| id.clone()));
+    ) -> Result<BTreeMap<Arc<str>, Lag>, Failure> {
+        let is_active = |group: &Group| group.phase() != Phase::Empty;
+        for (pass, has_members) in
+            [(&mut self.with_members, true), (&mut self.without_members, false)]
+        {
+            if pass.waiting.is_empty() && pass.current.is_none() {
+                coordinator.visit(|table| {
+                    let groups =
+                        table.groups().filter(|(_, group)| is_active(group) == has_members);
+                    pass.waiting.extend(groups.map(|(id, _)| id.clone()));
+                })?;
             }
+            let measured = pass.advance(coordinator, cluster).await?;
+            let lags = measured.into_iter().map(|(id, records)| (id, Lag { records, has_members }));
+            self.by_group.extend(lags);
+        }
+        coordinator.visit(|table| {
+            self.by_group.retain(|id, lag| {
+                table.group(id).inspect(|group| lag.has_members = is_active(group)).is_some()
+            });
         })?;
-        let end = Instant::now() + ROUND_MAX;
+        Ok(self.by_group.clone())
+    }
+}
+
+impl Pass {
+    /// Returns the groups that it has finished, with their lags.
+    async fn advance(
+        &mut self,
+        coordinator: &Coordinator,
+        cluster: &Cluster,
+    ) -> Result<Vec<(Arc<str>, u64)>, Failure> {
+        let (end, mut measured) = (Instant::now() + ROUND_MAX, Vec::new());
         for _ in (0..ROUND_READS_MAX).take_while(|_| Instant::now() < end) {
             let Some(mut tally) = self.next_tally(coordinator)? else { break };
             tally.advance(coordinator, cluster).await;
             if tally.offsets.is_empty() && tally.next_page.is_none() {
-                self.by_group.insert(tally.group, tally.records);
+                measured.push((tally.group, tally.records));
             } else {
                 self.current = Some(tally);
             }
         }
-        Ok(self.by_group.values().copied().max().unwrap_or(0))
+        Ok(measured)
     }
 
     fn next_tally(&mut self, coordinator: &Coordinator) -> Result<Option<Tally>, Failure> {
@@ -89,6 +119,7 @@ impl Lags {
         }
         let Some(group) = self.waiting.pop_front() else { return Ok(None) };
         let subscribed = coordinator.visit(|table| match table.group(&group) {
+            Some(group) if group.phase() == Phase::Empty => None,
             Some(group) => group.subscribed_topics(),
             None => Some(BTreeSet::new()),
         })?;

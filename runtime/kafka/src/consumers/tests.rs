@@ -553,7 +553,7 @@ async fn a_failed_write_reloads_the_groups_without_a_rebalance() {
 }
 
 #[tokio::test]
-async fn lag_is_summed_over_the_subscribed_partitions_while_there_are_members() {
+async fn lag_is_summed_over_the_subscribed_partitions_and_without_members_over_all() {
     let nodes = Nodes::start(1).await;
     for (topic, index) in nodes.topics.iter().flat_map(|topic| [(topic, 0), (topic, 1)]) {
         let append = Roll::of(&TopicSettings::default())
@@ -564,7 +564,9 @@ async fn lag_is_summed_over_the_subscribed_partitions_while_there_are_members() 
     member.consume().await;
     member.commit(&[("orders", 0, 3, 0), ("orders", 1, 8, 0), ("other", 0, 0, 0)]).await;
     let (coordinator, mut lags) = (member.node.of_group(GROUP).await.unwrap(), Lags::default());
-    assert_eq!(lags.round(&coordinator, &member.node.cluster).await.unwrap(), 7 + 2);
+    let lag = lags.round(&coordinator, &member.node.cluster).await.unwrap()[GROUP];
+    assert_eq!((lag.records, lag.has_members), (7 + 2, true));
     member.leave().await;
-    assert_eq!(lags.round(&coordinator, &member.node.cluster).await.unwrap(), 0);
+    let lag = lags.round(&coordinator, &member.node.cluster).await.unwrap()[GROUP];
+    assert_eq!((lag.records, lag.has_members), (7 + 2 + 10, false));
 }

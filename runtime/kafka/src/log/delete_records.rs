@@ -11,7 +11,7 @@ use crate::cluster::TopicKey;
 use crate::partition::{Outcome, Trim};
 use crate::protocol::ErrorCode;
 use crate::protocol::delete_records::*;
-use crate::security::{Caller, Resource, Right};
+use crate::security::{Caller, Operation, Resource};
 use crate::topic_settings::TopicSettings;
 
 impl Logs {
@@ -24,7 +24,7 @@ impl Logs {
         let (registry, deadline) = (self.cluster.node.metadata(), deadline(request.timeout_ms));
         let mut replicas = Vec::new();
         for DeleteRecordsTopic { name, partitions } in &request.topics {
-            let may = |name: &str| caller.may(Right::Admin, Resource::Topic(name));
+            let may = |name: &str| caller.may(Operation::Delete, Resource::Topic(name));
             let topic = topic(&registry, TopicKey::Name(name), may);
             let deletes = topic.is_ok_and(|topic| TopicSettings::of(&registry, topic).deletes);
             for &DeleteRecordsPartition { partition_index, offset } in partitions {

@@ -107,13 +107,13 @@ impl Logs {
             }
             fetched = self.gather((caller, ahead), version, &request, None).await;
         }
-        self.add_hints(&mut fetched.response, version);
+        self.add_hints(caller, &mut fetched.response, version);
         METERS.fetched_bytes.increment(fetched.bytes as u64);
         fetched
     }
 
-    fn add_hints(&self, response: &mut FetchResponse, version: i16) {
-        let mut hints = Hints::default();
+    fn add_hints(&self, caller: &Caller, response: &mut FetchResponse, version: i16) {
+        let mut hints = Hints::new(caller);
         for FetchableTopicResponse { topic, topic_id, partitions } in &mut response.responses {
             let topic = TopicKey::of(version >= WITH_IDS, topic, *topic_id);
             for answer in partitions {
@@ -146,7 +146,7 @@ impl Logs {
                 match topic.and_then(|topic| self.serving(topic, asked, version)) {
                     Ok(replica) => {
                         answer.preferred_read_replica =
-                            self.nearer(&replica, &request.rack_id).unwrap_or(-1);
+                            self.nearer(caller, &replica, &request.rack_id).unwrap_or(-1);
                         unread.extend(look_up(
                             replica,
                             asked,
@@ -217,9 +217,12 @@ impl Logs {
     }
 
     /// A replica in sync in the client's rack, if this one leads and is not there.
-    fn nearer(&self, replica: &Replica, rack: &str) -> Option<i32> {
-        let in_rack =
-            |node: NodeId| self.cluster.broker(node).filter(|it| it.rack.as_deref() == Some(rack));
+    fn nearer(&self, caller: &Caller, replica: &Replica, rack: &str) -> Option<i32> {
+        let in_rack = |node: NodeId| {
+            self.cluster
+                .broker(node, caller.listener.as_deref())
+                .filter(|it| it.rack.as_deref() == Some(rack))
+        };
         if rack.is_empty() || !replica.is_leader || in_rack(self.cluster.node.id()).is_some() {
             return None;
         }

@@ -3,19 +3,26 @@
 //! Source: KIP-951.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use crate::cluster::{Broker, Cluster, TopicKey};
 use crate::protocol::ErrorCode;
 use crate::protocol::leader_hint::{LeaderIdAndEpoch, NodeEndpoint};
+use crate::security::Caller;
 
 /// The hints of one response.
-#[derive(Default)]
 pub struct Hints {
+    /// The one that the client came by.
+    listener: Option<Arc<str>>,
     /// The brokers that they name.
     brokers: BTreeMap<i32, Broker>,
 }
 
 impl Hints {
+    pub fn new(caller: &Caller) -> Self {
+        Self { listener: caller.listener.clone(), brokers: BTreeMap::new() }
+    }
+
     /// The leader, for a partition that is answered with `code`. `None` unless another broker leads.
     pub fn leader(
         &mut self,
@@ -34,7 +41,7 @@ impl Hints {
         if leader == node.id() && code == ErrorCode::NOT_LEADER_OR_FOLLOWER {
             return None;
         }
-        let broker = cluster.broker(leader)?;
+        let broker = cluster.broker(leader, self.listener.as_deref())?;
         let leader_id = self.brokers.entry(broker.id).or_insert(broker).id;
         Some(LeaderIdAndEpoch { leader_id, leader_epoch })
     }

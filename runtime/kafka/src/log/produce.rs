@@ -145,7 +145,7 @@ impl Logs {
             }
             topics.push((name, partitions));
         }
-        response(self.cluster.clone(), topics, version)
+        response(self.cluster.clone(), topics, version, Hints::new(caller))
     }
 
     /// This node's copy may be behind the client's, so a quorum confirms that a partition is unknown. Returns false if none has.
@@ -455,9 +455,10 @@ async fn response(
     cluster: Arc<Cluster>,
     topics: Vec<(String, Vec<Sent>)>,
     version: i16,
+    mut hints: Hints,
 ) -> ProduceResponse {
     let mut responses = Vec::with_capacity(topics.len());
-    let (mut answered, mut hints) = (Vec::new(), Hints::default());
+    let mut answered = Vec::new();
     for (name, partitions) in topics {
         let mut partition_responses = Vec::with_capacity(partitions.len());
         for Sent { index, open, is_idempotent, submitted } in partitions {

@@ -73,6 +73,9 @@ api_keys! {
     DeleteRecords = 21, 0..=2, Some(2);
     InitProducerId = 22, 0..=5, Some(2);
     OffsetForLeaderEpoch = 23, 2..=4, Some(4);
+    DescribeAcls = 29, 1..=3, Some(2);
+    CreateAcls = 30, 1..=3, Some(2);
+    DeleteAcls = 31, 1..=3, Some(2);
     DescribeConfigs = 32, 1..=4, Some(4);
     AlterConfigs = 33, 0..=2, Some(2);
     DescribeLogDirs = 35, 1..=5, Some(2);
@@ -84,6 +87,9 @@ api_keys! {
     AlterPartitionReassignments = 45, 0..=1, Some(0);
     ListPartitionReassignments = 46, 0..=0, Some(0);
     OffsetDelete = 47, 0..=0, None;
+    DescribeClientQuotas = 48, 0..=1, Some(1);
+    DescribeUserScramCredentials = 50, 0..=0, Some(0);
+    AlterUserScramCredentials = 51, 0..=0, Some(0);
     DescribeCluster = 60, 0..=2, Some(0);
 }
 

@@ -24,6 +24,9 @@ macro_rules! with_every_request {
             delete_records::DeleteRecordsRequest,
             init_producer_id::InitProducerIdRequest,
             offset_for_leader_epoch::OffsetForLeaderEpochRequest,
+            describe_acls::DescribeAclsRequest,
+            create_acls::CreateAclsRequest,
+            delete_acls::DeleteAclsRequest,
             describe_configs::DescribeConfigsRequest,
             alter_configs::AlterConfigsRequest,
             describe_log_dirs::DescribeLogDirsRequest,
@@ -35,6 +38,9 @@ macro_rules! with_every_request {
             alter_partition_reassignments::AlterPartitionReassignmentsRequest,
             list_partition_reassignments::ListPartitionReassignmentsRequest,
             offset_delete::OffsetDeleteRequest,
+            describe_client_quotas::DescribeClientQuotasRequest,
+            describe_user_scram_credentials::DescribeUserScramCredentialsRequest,
+            alter_user_scram_credentials::AlterUserScramCredentialsRequest,
             describe_cluster::DescribeClusterRequest,
         }
     };

@@ -129,9 +129,9 @@ impl Reader {
     }
 }
 
-macro_rules! decode_integers {
-    ($($integer:ty),*) => {$(
-        impl Decode for $integer {
+macro_rules! decode_numbers {
+    ($($number:ty),*) => {$(
+        impl Decode for $number {
             fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
                 reader.fixed().map(Self::from_be_bytes)
             }
@@ -139,7 +139,7 @@ macro_rules! decode_integers {
     )*};
 }
 
-decode_integers!(i8, i16, i32, i64, u128);
+decode_numbers!(i8, i16, i32, i64, u128, f64);
 
 impl Decode for bool {
     fn decode(reader: &mut Reader) -> Result<Self, Malformed> {

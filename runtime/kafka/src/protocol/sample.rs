@@ -51,6 +51,7 @@ samples! {
     i32 = |sampler| i32::from(sampler.next()) * -100_003;
     i64 = |sampler| i64::from(sampler.next()) * 10_000_000_019;
     u128 = |sampler| u128::MAX / sampler.next() as u128;
+    f64 = |sampler| f64::from(sampler.next()) / 8.0;
     ErrorCode = |sampler| ErrorCode(sampler.next());
     String = |sampler| format!("é{}", sampler.next());
     // Long enough for a varint of two bytes.

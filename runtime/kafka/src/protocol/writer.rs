@@ -112,9 +112,9 @@ impl Writer {
     }
 }
 
-macro_rules! encode_integers {
-    ($($integer:ty),*) => {$(
-        impl Encode for $integer {
+macro_rules! encode_numbers {
+    ($($number:ty),*) => {$(
+        impl Encode for $number {
             fn encode(&self, writer: &mut Writer) {
                 writer.copied.extend_from_slice(&self.to_be_bytes());
             }
@@ -122,7 +122,7 @@ macro_rules! encode_integers {
     )*};
 }
 
-encode_integers!(i8, i16, i32, i64, u128);
+encode_numbers!(i8, i16, i32, i64, u128, f64);
 
 impl Encode for bool {
     fn encode(&self, writer: &mut Writer) {

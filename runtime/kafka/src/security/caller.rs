@@ -6,6 +6,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use super::acl::{Acl, Operation, ResourceType};
 use super::grant::{Grant, Resource, Right, Scope};
 
 /// The sender of one request.
@@ -15,14 +16,25 @@ pub struct Caller {
     pub client_id: String,
     /// The client's address.
     pub peer: SocketAddr,
+    /// The name of its user, or of its certificate.
+    pub(crate) user: Option<Arc<str>>,
+    /// The name of the listener that it came by, unless that is the first one.
+    pub(crate) listener: Option<Arc<str>>,
     /// `None` on a listener without authentication.
-    grants: Option<Arc<[Grant]>>,
+    permissions: Option<Arc<Permissions>>,
+}
+
+/// All that one user may do.
+#[derive(Debug, Default)]
+pub(super) struct Permissions {
+    pub grants: Vec<Grant>,
+    pub acls: Vec<Acl>,
 }
 
 impl Caller {
     /// A caller with all rights.
     pub fn unrestricted(client_id: String, peer: SocketAddr) -> Self {
-        Self { client_id, peer, grants: None }
+        Self { client_id, peer, user: None, listener: None, permissions: None }
     }
 
     /// A caller with only these grants.
@@ -31,26 +43,65 @@ impl Caller {
         peer: SocketAddr,
         grants: impl Into<Arc<[Grant]>>,
     ) -> Self {
-        Self { client_id, peer, grants: Some(grants.into()) }
+        let permissions = Permissions { grants: grants.into().to_vec(), acls: Vec::new() };
+        Self::unrestricted(client_id, peer).limited_to(Arc::new(permissions))
     }
 
-    /// Whether the caller has `right` on `resource`.
-    pub fn may(&self, right: Right, resource: Resource<'_>) -> bool {
-        self.has_grant(|grant| grant.includes(right) && grant.covers(resource))
+    pub(super) fn limited_to(self, permissions: Arc<Permissions>) -> Self {
+        Self { permissions: Some(permissions), ..self }
     }
 
-    /// Whether the caller has any right on `resource`. Kafka calls this operation Describe.
+    /// Whether the caller may do this with `resource`. [`Right::Admin`] means every operation.
+    pub fn may(&self, operation: impl Into<Operation>, resource: Resource<'_>) -> bool {
+        let operation = operation.into();
+        self.has(|grant| grant.allows(operation, resource), |acl| acl.allows(operation, resource))
+    }
+
+    /// Whether the caller may know of `resource`. Kafka calls this operation Describe.
     pub fn may_see(&self, resource: Resource<'_>) -> bool {
-        self.has_grant(|grant| grant.covers(resource))
+        self.may(Operation::Describe, resource)
     }
 
-    /// Whether the caller may produce to some topic, which Kafka requires for a producer id.
+    /// Whether the caller may have a producer id: it may produce to some topic, or has the ACL for it.
     pub fn may_write_any_topic(&self) -> bool {
-        self.has_grant(|grant| grant.scope == Scope::Topics && grant.includes(Right::Write))
+        let writes = |acl: &Acl| match acl.resource_type {
+            ResourceType::Topic => acl.allows(Operation::Write, Resource::Topic(&acl.name)),
+            _ => acl.allows(Operation::IdempotentWrite, Resource::Cluster),
+        };
+        self.has(|grant| grant.scope == Scope::Topics && grant.includes(Right::Write), writes)
     }
 
-    fn has_grant(&self, fits: impl Fn(&Grant) -> bool) -> bool {
-        self.grants.as_deref().is_none_or(|grants| grants.iter().any(fits))
+    /// Whether the caller may create this topic.
+    pub(crate) fn may_create(&self, name: &str) -> bool {
+        self.may(Operation::Create, Resource::Topic(name))
+            || self.may(Operation::Create, Resource::Cluster)
+    }
+
+    /// Whether it may do so by asking for it. A grant to write is enough for that, but no ACL to write.
+    pub(crate) fn may_create_by_use(&self, name: &str) -> bool {
+        let writes = |grant: &Grant| grant.allows(Operation::Write, Resource::Topic(name));
+        self.may_create(name) || self.has(writes, |_| false)
+    }
+
+    /// Whether the caller may change users, and so give itself every right. Grants are enough only if they leave none out.
+    pub(crate) fn may_change_users(&self) -> bool {
+        let has_all = |scope| {
+            let all = Grant { scope, prefix: String::new(), right: Right::Admin };
+            self.has(|grant| *grant == all, |_| false)
+        };
+        has_all(Scope::Topics) && has_all(Scope::Groups)
+            || self.has(|_| false, |acl| acl.allows(Operation::Alter, Resource::Cluster))
+    }
+
+    /// The bits of those `operations` that the caller may do with `resource`, as responses have them.
+    pub(crate) fn bits_of(&self, operations: &[Operation], resource: Resource<'_>) -> i32 {
+        let allowed = operations.iter().filter(|operation| self.may(**operation, resource));
+        allowed.map(|operation| 1 << *operation as i32).sum()
+    }
+
+    fn has(&self, grant: impl Fn(&Grant) -> bool, acl: impl Fn(&Acl) -> bool) -> bool {
+        let permissions = self.permissions.as_deref();
+        permissions.is_none_or(|it| it.grants.iter().any(grant) || it.acls.iter().any(acl))
     }
 }
 

@@ -21,12 +21,12 @@ use subtle::ConstantTimeEq;
 
 /// The longest password.
 pub const PASSWORD_BYTES_MAX: usize = 1_024;
-/// Kafka's default, and the least that its clients accept. All users have this count and this length of salt, because a client
-/// sees both before it has proved anything.
+/// Kafka's default, and the least that its clients accept. A client sees the count and the salt's length before it has proved
+/// anything, so all keys that are derived here have the same. Kafka's tools choose their own.
 pub(super) const ITERATIONS: u32 = 4_096;
 pub(super) const SALT_BYTES: usize = digest::SHA256_OUTPUT_LEN;
 
-/// A password's salted keys for both SCRAM mechanisms. They are not enough to sign in, but allow guessing the password offline.
+/// A password's salted keys for both SCRAM mechanisms, or for one if Kafka's tools have set it. They are not enough to sign in, but allow guessing the password offline.
 #[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Credentials {
@@ -62,7 +62,7 @@ pub(crate) enum Hash {
 #[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
 #[prost(skip_debug)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Keys {
+pub(crate) struct Keys {
     #[prost(bytes = "vec", tag = "1")]
     #[serde(with = "base64_text")]
     pub salt: Vec<u8>,
@@ -95,17 +95,34 @@ impl Credentials {
         Ok(Self { scram_sha_256: keys(Hash::Sha256), scram_sha_512: keys(Hash::Sha512) })
     }
 
-    pub(super) fn keys(&self, hash: Hash) -> &Keys {
-        match hash {
+    pub(super) fn keys(&self, hash: Hash) -> Option<&Keys> {
+        let keys = match hash {
             Hash::Sha256 => &self.scram_sha_256,
             Hash::Sha512 => &self.scram_sha_512,
+        };
+        Some(keys).filter(|keys| !keys.salt.is_empty())
+    }
+
+    /// The same with other keys for one hash, or with none. `None` if no keys are left.
+    pub(super) fn with_keys(mut self, hash: Hash, keys: Option<Keys>) -> Option<Self> {
+        match hash {
+            Hash::Sha256 => self.scram_sha_256 = keys.unwrap_or_default(),
+            Hash::Sha512 => self.scram_sha_512 = keys.unwrap_or_default(),
         }
+        Some(self).filter(|left| *left != Self::default())
+    }
+
+    /// Differs for other passwords or salts.
+    pub(super) fn id(&self) -> Vec<u8> {
+        Hash::Sha256.digest(&prost::Message::encode_to_vec(self))
     }
 
     /// Whether all sizes are those that [`Self::derive`] gives.
     pub(super) fn is_well_formed(&self) -> bool {
         [Hash::Sha256, Hash::Sha512].into_iter().all(|hash| {
-            let Keys { salt, iterations, stored_key, server_key } = self.keys(hash);
+            let Some(Keys { salt, iterations, stored_key, server_key }) = self.keys(hash) else {
+                return false;
+            };
             (salt.len(), *iterations) == (SALT_BYTES, ITERATIONS)
                 && [stored_key.len(), server_key.len()] == [hash.output_bytes(); 2]
         })
@@ -114,12 +131,16 @@ impl Credentials {
 
 impl Keys {
     pub(super) fn derive(hash: Hash, password: &str, salt: &[u8]) -> Self {
-        let salted = hash.salted(password, salt, ITERATIONS);
+        Self::of_salted(hash, &hash.salted(password, salt, ITERATIONS), salt, ITERATIONS)
+    }
+
+    /// From a password that a client has salted itself.
+    pub(crate) fn of_salted(hash: Hash, salted: &[u8], salt: &[u8], iterations: u32) -> Self {
         Self {
             salt: salt.to_vec(),
-            iterations: ITERATIONS,
-            stored_key: hash.digest(&hash.client_key(&salted)),
-            server_key: hash.server_key(&salted),
+            iterations,
+            stored_key: hash.digest(&hash.client_key(salted)),
+            server_key: hash.server_key(salted),
         }
     }
 
@@ -172,7 +193,7 @@ impl Hash {
         }
     }
 
-    pub(super) fn salted(self, password: &str, salt: &[u8], iterations: u32) -> Vec<u8> {
+    pub(crate) fn salted(self, password: &str, salt: &[u8], iterations: u32) -> Vec<u8> {
         let algorithm = match self {
             Self::Sha256 => pbkdf2::PBKDF2_HMAC_SHA256,
             Self::Sha512 => pbkdf2::PBKDF2_HMAC_SHA512,

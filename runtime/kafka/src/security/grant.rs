@@ -7,6 +7,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::acl::Operation;
+
 /// What a grant allows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -26,7 +28,7 @@ pub enum Resource<'a> {
     Topic(&'a str),
     /// The consumer group of this id.
     Group(&'a str),
-    /// The whole cluster. Any right on it needs a grant of [`Right::Admin`] on all topics.
+    /// The whole cluster. Of grants, only [`Right::Admin`] on all topics covers it.
     Cluster,
 }
 
@@ -55,6 +57,16 @@ pub struct Grant {
 impl Grant {
     pub(super) fn includes(&self, right: Right) -> bool {
         self.right == right || self.right == Right::Admin
+    }
+
+    pub(super) fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        let is_included = match operation {
+            Operation::Describe | Operation::DescribeConfigs => true,
+            Operation::Read => self.includes(Right::Read),
+            Operation::Write => self.includes(Right::Write),
+            _ => self.right == Right::Admin,
+        };
+        is_included && self.covers(resource)
     }
 
     pub(super) fn covers(&self, resource: Resource<'_>) -> bool {

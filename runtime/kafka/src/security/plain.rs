@@ -6,7 +6,7 @@
 
 use super::credentials::Hash;
 use super::sign_in_error::SignInError;
-use super::user::{Users, keys_of};
+use super::user::{Users, keys_of, mechanisms_of};
 
 /// The name of the user whose password `message` has. Takes some milliseconds.
 pub(super) fn verify<'a>(users: &Users, message: &'a str) -> Result<&'a str, SignInError> {
@@ -17,7 +17,9 @@ pub(super) fn verify<'a>(users: &Users, message: &'a str) -> Result<&'a str, Sig
     if !authorization_id.is_empty() && authorization_id != name {
         return Err(SignInError::AuthorizationId);
     }
-    match keys_of(users, name, Hash::Sha256).fit_password(Hash::Sha256, password) {
+    let first = users.get(name).and_then(|user| mechanisms_of(user).first().copied());
+    let hash = first.map_or(Hash::Sha256, |(hash, _)| hash);
+    match keys_of(users, name, hash).fit_password(hash, password) {
         true => Ok(name),
         false => Err(SignInError::Credentials),
     }

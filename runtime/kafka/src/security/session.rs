@@ -20,9 +20,8 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 
-use super::caller::Caller;
+use super::caller::{Caller, Permissions};
 use super::credentials::Hash;
-use super::grant::Grant;
 use super::plain;
 use super::scram::{self, Challenge, ClientFirst};
 use super::sign_in_error::SignInError;
@@ -65,7 +64,7 @@ struct Identity {
     /// Of the password that the client has proved. A certificate has none.
     password_id: Option<Vec<u8>>,
     /// `None` while a certificate's name is no user.
-    grants: Option<Arc<[Grant]>>,
+    grants: Option<Arc<Permissions>>,
     /// The users that `grants` is from. Being weak, it keeps their address unique and frees their contents.
     read_from: Weak<Users>,
 }
@@ -174,7 +173,9 @@ impl Session {
             self.state = State::Failed;
             return None;
         }
-        Some(Caller::restricted(client_id, self.peer, identity.grants.clone().unwrap_or_default()))
+        let mut caller = Caller::unrestricted(client_id, self.peer);
+        caller.user = Some(identity.name.clone());
+        Some(caller.limited_to(identity.grants.clone().unwrap_or_default()))
     }
 
     fn offered(&self) -> impl Iterator<Item = (&'static str, Step)> + use<> {
@@ -238,7 +239,7 @@ impl Step {
             }
         };
         let user = User::find(users, name).unwrap_or_default();
-        let password_id = user.password_id().ok_or(SignInError::Credentials)?.to_vec();
+        let password_id = user.password_id().ok_or(SignInError::Credentials)?;
         Ok((State::signed_in(name.into(), Some(password_id)), answer))
     }
 }
@@ -251,10 +252,10 @@ impl Identity {
         }
         let user = User::find(users, &self.name);
         let holds = match &self.password_id {
-            Some(proved) => user.as_ref().and_then(User::password_id) == Some(proved),
+            Some(proved) => user.as_ref().and_then(User::password_id).as_ref() == Some(proved),
             None => user.is_some() || self.grants.is_none(),
         };
-        self.grants = user.map(|user| user.known_grants().into());
+        self.grants = user.map(|user| user.permissions().into());
         self.read_from = Arc::downgrade(users);
         holds
     }

@@ -1,18 +1,31 @@
-//! A user as it is stored: credentials, if it has a password, and grants.
+//! A user as it is stored: credentials, if it has a password, and grants and ACLs.
 //!
 //! The format is the prost message [`User`]. The name is its key.
 //!
 //! Promise: a record or grant that this version cannot read allows nothing. Such a grant survives changes of the others.
 //! Not here: the rules for changes (`user_change`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
+use super::acl::{Acl, Operation, ResourceType};
+use super::caller::Permissions;
 use super::credentials::{Credentials, Hash, Keys};
 use super::grant::{Grant, Right, Scope};
+
+/// A stored right from here on is an operation's code plus this.
+const OF_ACLS: u32 = 16;
+/// By stored scope, from 1: an ACL's type, and whether its name is a prefix.
+const SCOPES: [(ResourceType, bool); 5] = [
+    (ResourceType::Topic, true),
+    (ResourceType::Group, true),
+    (ResourceType::Topic, false),
+    (ResourceType::Group, false),
+    (ResourceType::Cluster, false),
+];
 
 /// Encoded users by name.
 pub(super) type Users = BTreeMap<String, Bytes>;
@@ -27,6 +40,9 @@ pub struct UserView {
     pub has_password: bool,
     /// Sorted: topics before groups, then by prefix.
     pub grants: Vec<Grant>,
+    /// What Kafka's own tools have allowed it, in words.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub acls: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -44,12 +60,12 @@ pub(super) struct User {
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct StoredGrant {
-    /// 1 is topics, 2 is groups.
+    /// 1 is topics, 2 is groups. An ACL has one of [`SCOPES`].
     #[prost(uint32, tag = "1")]
     scope: u32,
     #[prost(string, tag = "2")]
     prefix: String,
-    /// 1 is read, 2 is write, 3 is admin.
+    /// 1 is read, 2 is write, 3 is admin. For an ACL, see [`OF_ACLS`].
     #[prost(uint32, tag = "3")]
     right: u32,
 }
@@ -59,7 +75,9 @@ impl UserView {
         let view = |(name, encoded): (&String, &Bytes)| {
             let user = User::read(encoded);
             let has_password = user.credentials.is_some();
-            Self { name: name.clone(), has_password, grants: user.known_grants() }
+            let Permissions { grants, acls } = user.permissions();
+            let acls = acls.iter().map(Acl::to_string).collect();
+            Self { name: name.clone(), has_password, grants, acls }
         };
         users.iter().map(view).collect()
     }
@@ -82,9 +100,15 @@ impl User {
         grants
     }
 
-    /// Identifies the password: each one that is set gets a new salt.
-    pub(super) fn password_id(&self) -> Option<&[u8]> {
-        self.credentials.as_ref().map(|it| it.keys(Hash::Sha256).salt.as_slice())
+    pub(super) fn permissions(&self) -> Permissions {
+        let mut acls: Vec<_> = self.grants.iter().filter_map(StoredGrant::known_acl).collect();
+        acls.sort();
+        Permissions { grants: self.known_grants(), acls }
+    }
+
+    /// Differs after every change of a password.
+    pub(super) fn password_id(&self) -> Option<Vec<u8>> {
+        self.credentials.as_ref().map(Credentials::id)
     }
 
     fn read(encoded: &[u8]) -> Self {
@@ -97,7 +121,19 @@ impl User {
 pub(super) fn keys_of(users: &Users, name: &str, hash: Hash) -> Keys {
     let decoy = Keys::decoy(hash, &decoy_key(users).unwrap_or_default(), name);
     let credentials = User::find(users, name).and_then(|user| user.credentials);
-    credentials.map_or(decoy, |credentials| credentials.keys(hash).clone())
+    credentials.and_then(|credentials| credentials.keys(hash).cloned()).unwrap_or(decoy)
+}
+
+/// An encoded user's ACLs, and its grants as Kafka's tools see them. Sorted, and each once.
+pub(crate) fn acls_of(encoded: &[u8]) -> BTreeSet<Acl> {
+    User::read(encoded).grants.iter().filter_map(StoredGrant::as_acl).collect()
+}
+
+/// The hashes for which an encoded user has a password, with their iterations.
+pub(crate) fn mechanisms_of(encoded: &[u8]) -> Vec<(Hash, u32)> {
+    let credentials = User::read(encoded).credentials.unwrap_or_default();
+    let with_iterations = |hash| Some((hash, credentials.keys(hash)?.iterations));
+    [Hash::Sha256, Hash::Sha512].into_iter().filter_map(with_iterations).collect()
 }
 
 fn decoy_key(users: &Users) -> Option<Vec<u8>> {
@@ -116,6 +152,24 @@ impl StoredGrant {
             Right::Admin => 3,
         };
         Self { scope, prefix: grant.prefix.clone(), right }
+    }
+
+    /// `None` for the cluster with a prefix.
+    pub(super) fn of_acl(acl: &Acl) -> Option<Self> {
+        let at = SCOPES.iter().position(|scope| *scope == (acl.resource_type, acl.is_prefix))?;
+        let right = OF_ACLS + acl.operation as u32;
+        Some(Self { scope: at as u32 + 1, prefix: acl.name.clone(), right })
+    }
+
+    /// As Kafka's tools see it, whichever it is.
+    pub(super) fn as_acl(&self) -> Option<Acl> {
+        self.known().as_ref().map(Acl::of).or_else(|| self.known_acl())
+    }
+
+    fn known_acl(&self) -> Option<Acl> {
+        let &(resource_type, is_prefix) = SCOPES.get(self.scope.checked_sub(1)? as usize)?;
+        let operation = Operation::from_code(self.right.checked_sub(OF_ACLS)?.into())?;
+        Some(Acl { resource_type, name: self.prefix.clone(), is_prefix, operation })
     }
 
     fn known(&self) -> Option<Grant> {
@@ -152,7 +206,22 @@ mod tests {
         ];
         let user = User { grants: grants.iter().map(StoredGrant::of).collect(), ..User::default() };
         assert_eq!(user.encode_to_vec(), known);
-        let view = |name: &str, grants| UserView { name: name.into(), has_password: false, grants };
+        let view = |name: &str, grants| UserView {
+            name: name.into(),
+            has_password: false,
+            grants,
+            acls: Vec::new(),
+        };
         assert_eq!(UserView::all(&users), [view("ann", grants), view("bob", Vec::new())]);
+    }
+
+    #[test]
+    fn a_stored_acl_is_no_grant() {
+        let (resource_type, operation) = (ResourceType::Topic, Operation::Delete);
+        let acl = Acl { resource_type, name: "a".into(), is_prefix: false, operation };
+        let user = User { grants: Vec::from_iter(StoredGrant::of_acl(&acl)), ..User::default() };
+        assert_eq!(user.encode_to_vec(), b"\x12\x07\x08\x03\x12\x01a\x18\x16");
+        let Permissions { grants, acls } = user.permissions();
+        assert_eq!((grants, acls), (Vec::new(), vec![acl]));
     }
 }

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use super::credentials::{Credentials, ITERATIONS, SALT_BYTES};
+use super::acl::{ANY_NAME, Acl, ResourceType};
+use super::credentials::{Credentials, Hash, ITERATIONS, Keys, SALT_BYTES};
 use super::grant::{Grant, Resource, Right, Scope};
 use super::user::{StoredGrant, User, Users};
 
@@ -36,6 +37,12 @@ pub(crate) enum UserChange {
     Remove,
     Grant(Grant),
     Revoke(Grant),
+    /// Creates the user if need be.
+    AddAcl(Acl),
+    /// Removes these, and the grants that Kafka's tools see as one of them.
+    RemoveAcls(Vec<Acl>),
+    /// Sets or removes the passwords of single mechanisms. Creates the user if need be.
+    SetKeys(Vec<(Hash, Option<Keys>)>),
 }
 
 /// A change that meets the rules.
@@ -72,8 +79,12 @@ pub(crate) enum UserRefusal {
     Credentials,
     #[error("prefix {prefix:?}: {rule}")]
     Prefix { prefix: String, rule: &'static str },
-    #[error("Kafka user {0:?} has {GRANTS_MAX} grants, which is the limit: use shorter prefixes")]
+    #[error(
+        "Kafka user {0:?} has {GRANTS_MAX} grants and ACLs, which is the limit: use shorter prefixes"
+    )]
     TooManyGrants(String),
+    #[error("resource name {name:?}: {rule}")]
+    AclName { name: String, rule: &'static str },
 }
 
 impl UserChange {
@@ -86,6 +97,19 @@ impl UserChange {
             Self::Set(setup) => set(users, name, found, setup)?,
             Self::Grant(grant) => add_grant(name, found.ok_or_else(unknown)?, grant)?,
             Self::Revoke(grant) => revoke(found.ok_or_else(unknown)?, grant),
+            Self::AddAcl(acl) => add_acl(name, found.unwrap_or_else(|| User::joining(users)), acl)?,
+            Self::RemoveAcls(acls) => {
+                let mut user = found.unwrap_or_default();
+                user.grants.retain(|stored| stored.as_acl().is_none_or(|acl| !acls.contains(&acl)));
+                (user, format!("has lost {} ACLs", acls.len()))
+            }
+            Self::SetKeys(changes) => {
+                let mut user = found.unwrap_or_else(|| User::joining(users));
+                for (hash, keys) in changes.iter().cloned() {
+                    user.credentials = user.credentials.unwrap_or_default().with_keys(hash, keys);
+                }
+                (user, "has other passwords".to_owned())
+            }
             Self::Remove => {
                 let outcome = match found {
                     Some(_) => format!("Kafka user {name:?} is removed"),
@@ -94,6 +118,11 @@ impl UserChange {
                 return Ok(Changed { user: None, outcome });
             }
         };
+        // Kafka's tools have no call that removes a user.
+        let is_empty = user.credentials.is_none() && user.grants.is_empty();
+        if is_empty && matches!(self, Self::RemoveAcls(_) | Self::SetKeys(_)) {
+            return Self::Remove.apply(users, name);
+        }
         let user = Bytes::from(user.encode_to_vec());
         check_room(users, name, &user)?;
         Ok(Changed { user: Some(user), outcome: format!("Kafka user {name:?} {outcome}") })
@@ -125,18 +154,36 @@ fn set(
 
 fn add_grant(name: &str, mut user: User, grant: &Grant) -> Result<(User, String), UserRefusal> {
     check_prefix(grant)?;
-    let stored = StoredGrant::of(grant);
+    add(name, &mut user, StoredGrant::of(grant))?;
+    let note = match (grant.scope, grant.right) {
+        (Scope::Groups, Right::Write) => "; note that consumers need read on their group",
+        _ => "",
+    };
+    Ok((user, format!("has {grant}{note}")))
+}
+
+fn add_acl(name: &str, mut user: User, acl: &Acl) -> Result<(User, String), UserRefusal> {
+    let refusal = |rule| UserRefusal::AclName { name: quotable(&acl.name), rule };
+    if !(1..=PREFIX_BYTES_MAX).contains(&acl.name.len()) || acl.name.contains(char::is_control) {
+        return Err(refusal("must have 1 to 249 bytes, and no control character"));
+    }
+    let is_any = acl.name == ANY_NAME && !acl.is_prefix;
+    if acl.resource_type == ResourceType::Topic && !is_any && acl.name.contains('*') {
+        return Err(refusal("'*' stands for all topics only as the whole of a literal name"));
+    }
+    let stored = StoredGrant::of_acl(acl).ok_or_else(|| refusal("the cluster has no prefixes"))?;
+    add(name, &mut user, stored)?;
+    Ok((user, format!("has {acl}")))
+}
+
+fn add(name: &str, user: &mut User, stored: StoredGrant) -> Result<(), UserRefusal> {
     if !user.grants.contains(&stored) {
         if user.grants.len() >= GRANTS_MAX {
             return Err(UserRefusal::TooManyGrants(name.to_owned()));
         }
         user.grants.push(stored);
     }
-    let note = match (grant.scope, grant.right) {
-        (Scope::Groups, Right::Write) => "; note that consumers need read on their group",
-        _ => "",
-    };
-    Ok((user, format!("has {grant}{note}")))
+    Ok(())
 }
 
 /// Removes exactly this grant, and names one that still allows the same for some names.
@@ -150,7 +197,13 @@ fn revoke(mut user: User, grant: &Grant) -> (User, String) {
     let overlaps = |other: &Grant| {
         other.includes(grant.right) && (other.covers(start(grant)) || grant.covers(start(other)))
     };
-    match user.known_grants().into_iter().find(overlaps) {
+    let (permissions, revoked) = (user.permissions(), Acl::of(grant));
+    let acl_overlaps = |acl: &&Acl| {
+        let own_start = if acl.name.starts_with(&grant.prefix) { &acl.name } else { &grant.prefix };
+        acl.resource_type == revoked.resource_type && acl.has_name(own_start)
+    };
+    let other_grant = permissions.grants.into_iter().find(overlaps).map(|it| it.to_string());
+    match other_grant.or_else(|| permissions.acls.iter().find(acl_overlaps).map(Acl::to_string)) {
         Some(other) => (user, format!("{outcome}; it still has {other}")),
         None => (user, outcome),
     }
@@ -226,7 +279,12 @@ mod tests {
             change(&mut users, "ann", UserChange::Grant(read.clone()));
         }
         set_password(&mut users, "ann", "two");
-        let view = UserView { name: "ann".into(), has_password: true, grants: vec![read] };
+        let view = UserView {
+            acls: Vec::new(),
+            name: "ann".into(),
+            has_password: true,
+            grants: vec![read],
+        };
         assert_eq!(UserView::all(&users), std::slice::from_ref(&view));
         change(&mut users, "ann", setup(None, true));
         assert_eq!(UserView::all(&users), [UserView { has_password: false, ..view }]);

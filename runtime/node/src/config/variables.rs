@@ -15,6 +15,9 @@ use crate::config::error::{ConfigError, Findings};
 
 /// Environment variables that begin with this are configuration.
 const PREFIX: &str = "POLYRAFT_";
+/// These are for the operator's commands, which may run in the same shell.
+const OF_COMMANDS: [&str; 3] =
+    ["POLYRAFT_ADMIN", "POLYRAFT_ADMIN_CA_FILE", "POLYRAFT_ADMIN_TOKEN_FILE"];
 /// Separates tables from keys in a variable's name.
 const SEPARATOR: &str = "__";
 
@@ -26,7 +29,8 @@ pub(crate) fn overlay(
 ) {
     let ours = vars.map(|(name, value)| (name.to_string_lossy().into_owned(), value));
     // Sorted, so that a variable for a table comes before those for its keys.
-    let ours: BTreeMap<_, _> = ours.filter(|(name, _)| name.starts_with(PREFIX)).collect();
+    let is_ours = |name: &str| name.starts_with(PREFIX) && !OF_COMMANDS.contains(&name);
+    let ours: BTreeMap<_, _> = ours.filter(|(name, _)| is_ours(name)).collect();
     for (name, value) in ours {
         let key = name[PREFIX.len()..].to_ascii_lowercase().replace(SEPARATOR, ".");
         match value.to_str() {

@@ -205,6 +205,29 @@ impl CertificateAuthority {
     /// # Errors
     /// The id is 0, the validity is out of range, or the keys cannot be made.
     pub fn issue(&self, node: NodeId) -> Result<NodeCertificate, CertificateError> {
+        self.issue_for_hosts(node, &[])
+    }
+
+    /// As [`CertificateAuthority::issue`], for a node that shows the same certificate to clients. They reach it at `hosts`, which
+    /// are names or IP addresses.
+    ///
+    /// # Errors
+    /// As for [`CertificateAuthority::issue`], or a name is not ASCII.
+    ///
+    /// # Examples
+    /// ```
+    /// # use polyraft::NodeId;
+    /// # use polyraft::certificates::{CertificateAuthority, Validity};
+    /// let authority = CertificateAuthority::create("shop", Validity::default())?;
+    /// let hosts = ["node-1.example.net".to_owned(), "10.0.0.1".to_owned()];
+    /// let certificate = authority.issue_for_hosts(NodeId::new(1), &hosts)?;
+    /// # Ok::<_, Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn issue_for_hosts(
+        &self,
+        node: NodeId,
+        hosts: &[String],
+    ) -> Result<NodeCertificate, CertificateError> {
         if node.get() == 0 {
             return Err(CertificateError::NodeIdZero);
         }
@@ -214,6 +237,14 @@ impl CertificateAuthority {
         params.not_after = params.not_after.min(self.not_after.into());
         let uri = self.node_uri(node).try_into().map_err(CertificateError::make)?;
         params.subject_alt_names = vec![SanType::URI(uri)];
+        for host in hosts {
+            params.subject_alt_names.push(match host.parse() {
+                Ok(address) => SanType::IpAddress(address),
+                Err(_) => {
+                    SanType::DnsName(host.as_str().try_into().map_err(CertificateError::make)?)
+                }
+            });
+        }
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];

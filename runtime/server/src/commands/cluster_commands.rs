@@ -5,11 +5,14 @@ use clap::Subcommand;
 use super::backup::{self, inspect};
 use super::cluster;
 use super::error::CommandError;
+use super::init;
 use super::topics::{balance, kafka, topic};
 
 /// Subcommands for a cluster and its data.
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommands {
+    /// Write the files of a secure cluster: a folder for each node, and one for its operator.
+    Init(init::InitArgs),
     /// Show and change the nodes of a running cluster; back it up, restore, recover and compare it.
     Cluster(cluster::ClusterArgs),
     /// Show, create, change and delete topics: sets of partitions that the cluster places.
@@ -26,6 +29,7 @@ pub enum ClusterCommands {
 
 pub(super) async fn run(command: ClusterCommands) -> Result<(), CommandError> {
     match command {
+        ClusterCommands::Init(args) => init::run(args),
         ClusterCommands::Cluster(args) => cluster::run(args).await,
         ClusterCommands::Topic(args) => topic::run(*args).await,
         ClusterCommands::Kafka(args) => kafka::run(args).await,

@@ -9,13 +9,16 @@ mod cluster_commands;
 mod dev_data;
 mod error;
 mod goals;
+mod init;
 mod man;
 mod serve;
 mod topics;
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::error::ErrorKind;
+use clap::{Arg, CommandFactory, FromArgMatches, Parser, Subcommand};
 pub use polyraft_service::process::entry::LogFormat;
 
 use self::cluster::{groups, keyspace, status};
@@ -23,6 +26,9 @@ use self::serve::{certs, dev, node};
 
 pub use self::bench::probe as bench_probe;
 pub use self::error::CommandError;
+
+/// The one argument that is not a field of [`Cli`], which cannot gain any.
+const CA_FILE: &str = "ca-file";
 
 /// Thousands of etcd v3 keyspaces and Kafka partitions on one small cluster.
 #[derive(Debug, Parser)]
@@ -51,7 +57,7 @@ pub enum Command {
     Chaos(chaos::ChaosArgs),
     /// Show a node and its groups.
     Status(status::StatusArgs),
-    /// `cluster`, `topic`, `kafka`, `balance`, `inspect` and `backup`.
+    /// `init`, `cluster`, `topic`, `kafka`, `balance`, `inspect` and `backup`.
     #[command(flatten)]
     Cluster(cluster_commands::ClusterCommands),
     /// Show, create, move, import and remove keyspaces of a running cluster.
@@ -65,6 +71,39 @@ pub enum Command {
 }
 
 impl Cli {
+    /// Reads this process's command line, and [trusts](crate::admin_client::trust) the authority that it names.
+    ///
+    /// # Errors
+    /// The line is wrong or asks for help, or the authority's file cannot be used.
+    pub fn of_process() -> Result<Self, clap::Error> {
+        let matches = Self::with_ca_file().try_get_matches()?;
+        let cli = Self::from_arg_matches(&matches)?;
+        if let Some(path) = matches.get_one::<PathBuf>(CA_FILE).filter(|_| cli.asks_nodes()) {
+            crate::admin_client::trust(path).map_err(|error| {
+                let why = format!("--{CA_FILE}: {}\n", polyraft::with_causes(&error));
+                clap::Error::raw(ErrorKind::ValueValidation, why)
+            })?;
+        }
+        Ok(cli)
+    }
+
+    fn with_ca_file() -> clap::Command {
+        let argument = Arg::new(CA_FILE)
+            .long(CA_FILE)
+            .global(true)
+            .value_name("FILE")
+            .value_parser(clap::value_parser!(PathBuf))
+            .env("POLYRAFT_ADMIN_CA_FILE")
+            .hide_env_values(true)
+            .help("The authority of the nodes' certificates, for an admin address with https://");
+        Self::command().arg(argument)
+    }
+
+    /// A node must start whatever an operator has left in the environment.
+    fn asks_nodes(&self) -> bool {
+        !matches!(self.command, Command::Dev(_) | Command::Node(_))
+    }
+
     /// Runs the command to its end; returns what the process is to end with.
     ///
     /// # Errors
@@ -83,8 +122,8 @@ impl Cli {
             Command::Cluster(args) => cluster_commands::run(args).await?,
             Command::Keyspace(args) => keyspace::run(args).await?,
             Command::Groups(args) => groups::run(args).await?,
-            Command::Completions(args) => man::completions(Self::command(), args)?,
-            Command::Man(args) => man::man(Self::command(), args)?,
+            Command::Completions(args) => man::completions(Self::with_ca_file(), args)?,
+            Command::Man(args) => man::man(Self::with_ca_file(), args)?,
         }
         Ok(ExitCode::SUCCESS)
     }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use polyraft::NodeId;
-use polyraft_etcd::{self as etcd, Compactor, Keyspaces, Lessor};
+use polyraft_etcd::{self as etcd, Compactor, FirstRoot, Keyspaces, Lessor};
 use polyraft_service::host::{Host, Machines, Service};
 use polyraft_service::kinds::KEYSPACE;
 use polyraft_service::listener::client_tls::ClientTls;
@@ -24,6 +24,7 @@ pub(super) struct EtcdService {
     pub endpoints: Vec<(String, Port)>,
     settings: ServerSettings,
     tls: Option<Arc<ClientTls>>,
+    first_root: Option<FirstRoot>,
     lessor: Arc<Lessor>,
 }
 
@@ -50,7 +51,9 @@ impl EtcdService {
             let bound = port("endpoint of a keyspace", endpoint.listen, &endpoint.client_urls)?;
             endpoints.push((endpoint.keyspace.clone(), bound));
         }
-        Ok(Self { client, endpoints, settings, tls, lessor: Arc::default() })
+        let first_root =
+            settings.root_hash_file.as_deref().map(FirstRoot::from_file).transpose()?;
+        Ok(Self { client, endpoints, settings, tls, first_root, lessor: Arc::default() })
     }
 }
 
@@ -65,10 +68,10 @@ impl Service for EtcdService {
     }
 
     fn start(self: Box<Self>, host: &mut Host, otlp: Option<&Otlp>) {
-        let Self { client, endpoints, settings, tls, lessor } = *self;
+        let Self { client, endpoints, settings, tls, first_root, lessor } = *self;
         let (node, scheme) = (host.node.clone(), if tls.is_some() { "https" } else { "http" });
         let urls = |port: &Port| etcd::advertised(port.urls.clone(), &node, port.address, scheme);
-        let all = keyspaces(host, &settings, urls(&client));
+        let all = keyspaces(host, &settings, urls(&client)).closed_by(first_root);
         let kept = descriptors::kept_by_each(settings.client_ports());
         let compactor =
             Compactor::new(settings.auto_compaction, settings.auto_compaction_by_keyspace);

@@ -1,4 +1,4 @@
-//! Audit log: who asked the admin interface for what, and what came of it.
+//! Audit log: who asked for which change, and what came of it.
 //!
 //! ```text
 //! answered request ─→ log target `polyraft::audit`
@@ -12,7 +12,7 @@
 //! request that was refused; it survives the process, if not a power cut. Nothing that a caller sends
 //! can begin a line of its own. The file is only appended to; rotate it by copying and truncating. A
 //! file that cannot be written is an error in the log; one on a stalled disk delays an answer by
-//! [`WRITTEN_WITHIN`] at most. Never in it: tokens, bodies.
+//! [`WRITTEN_WITHIN`] at most. Never in it: tokens, passwords, their keys, and data.
 
 use std::fs::File;
 use std::net::SocketAddr;
@@ -31,6 +31,8 @@ use crate::process::line_writer::LineWriter;
 const WRITTEN_WITHIN: Duration = Duration::from_secs(1);
 /// What of a path is kept, in characters.
 const PATH_CHARS_MAX: usize = 256;
+/// What of a request is kept, in characters.
+const REQUEST_CHARS_MAX: usize = 32 << 10;
 /// For its owner, and to be read by its group.
 const FILE_MODE: u32 = 0o640;
 
@@ -44,12 +46,42 @@ enum Outcome {
     Refused,
     /// It was allowed, and could not be carried out.
     Failed,
+    /// The caller has left. It may have been carried out.
+    Unknown,
+}
+
+/// The status of a request whose caller has left before the answer, as in nginx.
+pub(super) fn caller_left() -> StatusCode {
+    StatusCode::from_u16(499).expect("it has three digits")
+}
+
+/// A change that a client has asked for in its own protocol.
+#[derive(Debug, Clone, Copy)]
+pub struct AuditedCall<'a> {
+    /// The client's address.
+    pub peer: Option<SocketAddr>,
+    /// Its user, if it has one.
+    pub user: Option<&'a str>,
+    /// The protocol and the call, such as `/kafka/DeleteTopics`.
+    pub path: &'a str,
+    /// What is to be changed, without secrets or data. The first 32,768 characters are kept.
+    pub request: &'a str,
+    /// The status that comes closest: 401 or 403 if the client may not.
+    pub status: StatusCode,
+}
+
+impl From<AuditedCall<'_>> for AuditRecord {
+    fn from(AuditedCall { peer, user, path, request, status }: AuditedCall<'_>) -> Self {
+        let record = Self::new(peer, None, (&Method::POST, path), status).with_request(request);
+        Self { user: user.map(|user| user.chars().take(PATH_CHARS_MAX).collect()), ..record }
+    }
 }
 
 impl Outcome {
     fn of(status: StatusCode) -> Self {
         match status {
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Self::Refused,
+            status if status == caller_left() => Self::Unknown,
             status if status.is_client_error() || status.is_server_error() => Self::Failed,
             _ => Self::Done,
         }
@@ -67,6 +99,10 @@ pub(crate) struct AuditRecord {
     path: String,
     status: u16,
     outcome: Outcome,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    request: Option<String>,
 }
 
 fn rfc3339<S: Serializer>(time: &SystemTime, serializer: S) -> Result<S::Ok, S::Error> {
@@ -85,11 +121,24 @@ impl AuditRecord {
             time: SystemTime::now(),
             peer,
             role,
+            user: None,
             method: method.to_string(),
             path: path.chars().take(PATH_CHARS_MAX).collect(),
+            request: None,
             status: status.as_u16(),
             outcome: Outcome::of(status),
         }
+    }
+
+    /// The same request, answered now.
+    pub(super) fn answered(self, status: StatusCode) -> Self {
+        let outcome = Outcome::of(status);
+        Self { time: SystemTime::now(), status: status.as_u16(), outcome, ..self }
+    }
+
+    pub(super) fn with_request(self, request: &str) -> Self {
+        let kept = || request.chars().take(REQUEST_CHARS_MAX).collect();
+        Self { request: (!request.is_empty()).then(kept), ..self }
     }
 
     /// Whether there is to be a line: for whatever is not merely looked at.
@@ -120,22 +169,30 @@ impl AuditLog {
 
     /// Writes a record to the log and to the file. Dropping the future loses neither.
     pub(crate) async fn write(&self, record: AuditRecord) {
-        let role = record.role.map(AccessRole::as_str);
+        self.append(&record);
+        let Some(file) = self.file.clone() else { return };
+        let written = tokio::task::spawn_blocking(move || file.flush(WRITTEN_WITHIN));
+        if let Ok(Err(error)) = written.await {
+            tracing::error!(target: "polyraft::audit", %error, "the audit file cannot be written");
+        }
+    }
+
+    /// The same without waiting for the file.
+    pub(super) fn append(&self, record: &AuditRecord) {
         tracing::info!(
             target: "polyraft::audit",
             peer = record.peer.map(tracing::field::display),
-            role,
+            role = record.role.map(AccessRole::as_str),
+            user = record.user,
             method = record.method,
             path = record.path,
+            request = record.request,
             status = record.status,
             outcome = ?record.outcome,
             "admin request"
         );
-        let Some(file) = self.file.clone() else { return };
-        file.write(record.line().as_bytes());
-        let written = tokio::task::spawn_blocking(move || file.flush(WRITTEN_WITHIN));
-        if let Ok(Err(error)) = written.await {
-            tracing::error!(target: "polyraft::audit", %error, "the audit file cannot be written");
+        if let Some(file) = &self.file {
+            file.write(record.line().as_bytes());
         }
     }
 }

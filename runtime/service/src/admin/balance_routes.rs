@@ -14,7 +14,7 @@ use axum::{Json, Router};
 use polyraft::{GroupId, Node, REGISTRY_GROUP, Registry, Spread, TopicConfig};
 use serde::Deserialize;
 
-use crate::access::{Access, AccessRole};
+use crate::access::{Access, AccessRole, with_audited_bodies};
 use crate::admin::cluster_routes::{
     Answer, Outcome, about, conflict, decided, in_service, refuse_query,
 };
@@ -33,7 +33,7 @@ pub(crate) fn routes(node: Node, access: &Access) -> Router {
         .route("/cluster/spreads", post(spread));
     access
         .guard(AccessRole::Read, read)
-        .merge(access.guard(AccessRole::Operate, change))
+        .merge(access.guard(AccessRole::Operate, with_audited_bodies(change)))
         .with_state(node)
 }
 

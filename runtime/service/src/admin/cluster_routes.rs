@@ -25,7 +25,7 @@ use polyraft::{
 };
 use serde::Deserialize;
 
-use crate::access::{Access, AccessRole};
+use crate::access::{Access, AccessRole, with_audited_bodies};
 use crate::admin::cluster_check;
 use crate::cluster::change_refusal;
 use crate::cluster::change_request::{ChangeOptions, ChangeRequest};
@@ -57,8 +57,8 @@ pub(crate) fn routes(node: Node, kinds: Kinds, access: &Access) -> Router {
         .with_state(node);
     access
         .guard(AccessRole::Read, read)
-        .merge(access.guard(AccessRole::Operate, change))
-        .merge(access.guard(AccessRole::Destroy, remove))
+        .merge(access.guard(AccessRole::Operate, with_audited_bodies(change)))
+        .merge(access.guard(AccessRole::Destroy, with_audited_bodies(remove)))
         .layer(Extension(kinds))
 }
 

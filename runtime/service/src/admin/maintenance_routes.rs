@@ -2,7 +2,7 @@
 //!
 //! | path | role | |
 //! |---|---|---|
-//! | `/backup/…` | operate | the steps of `polyraft cluster backup`; they show all data of all groups |
+//! | `/backup/…` | the token for backups; operate, or destroy with strict roles | the steps of `polyraft cluster backup`; they show all data of all groups |
 //! | `/restore/…` | destroy | the steps of `polyraft cluster restore` and `polyraft keyspace import` |
 //! | `POST /cluster/recoveries/plan` | operate | a [`RecoveryRequest`], answered with a [`RecoveryPlan`]; changes no data |
 //! | `POST /cluster/recoveries/apply` | destroy | that plan, answered with what was done |
@@ -31,8 +31,8 @@ use crate::cluster::maintenance::{ComparisonReport, RecoveryRequest, Replacement
 const BODY_BYTES_MAX: usize = 64 << 20;
 
 pub(crate) fn routes(node: Node, access: &Access) -> Router {
+    let backups = Router::new().route("/backup/{*step}", any(step));
     let operate = Router::new()
-        .route("/backup/{*step}", any(step))
         .route("/cluster/recoveries/plan", post(plan))
         .route("/cluster/comparisons/{group}", post(compare));
     let destroy = Router::new()
@@ -45,6 +45,7 @@ pub(crate) fn routes(node: Node, access: &Access) -> Router {
         .route("/cluster/replacements/{group}/{node}", post(replace));
     let routes = access
         .guard(AccessRole::Operate, operate)
+        .merge(access.guard_backups(backups))
         .merge(access.guard(AccessRole::Destroy, destroy));
     routes.layer(Extension(access.clone())).with_state(node)
 }

@@ -5,6 +5,7 @@
 use std::future::pending;
 use std::io;
 use std::os::fd::AsFd;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -13,6 +14,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 use crate::listener::Listener;
+use crate::listener::client_tls::ClientTls;
 use crate::process::descriptors;
 
 /// The name by which log filters know this module.
@@ -26,8 +28,17 @@ const REASON: &str = "this node is still starting: its log says what it waits fo
 /// # Cancellation
 /// Dropping the future drops `start`.
 pub async fn refuse_during<T>(socket: &TcpListener, start: impl Future<Output = T>) -> T {
-    let mut refusing =
-        refuse_later(socket, |it| Listener::new(it, "admin", descriptors::for_admin()));
+    refuse_securely_during(socket, None, start).await
+}
+
+/// The same on a port that may have TLS.
+pub(crate) async fn refuse_securely_during<T>(
+    socket: &TcpListener,
+    tls: Option<Arc<ClientTls>>,
+    start: impl Future<Output = T>,
+) -> T {
+    let listener = |it| Listener::new(it, "admin", descriptors::for_admin()).secured(tls);
+    let mut refusing = refuse_later(socket, listener);
     let started = start.await;
     refusing.shutdown().await;
     started

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | `GET /topics?after=NAME` | read | a [`TopicList`] |
 //! | `GET /topics/NAME?from=0&limit=10&lag=true` | read | a [`TopicView`] |
-//! | `POST /topics/NAME/changes` | operate | a [`TopicChange`] |
+//! | `POST /topics/NAME/changes` | operate | a [`TopicChange`]; with strict roles, settings and metadata need destroy |
 //! | `POST /topics/NAME/removals` | destroy | `{}`, or `{"epoch":7}` |
 //!
 //! The name is in the path, so that the audit log has it.
@@ -12,13 +12,13 @@
 use std::collections::BTreeSet;
 
 use axum::extract::{Path, Query, RawQuery, State};
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
 use polyraft::{LeaderError, Node, NodeId, PartitionSpec, Registry, Topic, TopicConfig, TopicSpec};
 use serde::Deserialize;
 
-use crate::access::{Access, AccessRole};
+use crate::access::{Access, AccessRole, with_audited_bodies};
 use crate::admin::cluster_routes::{Answer, Outcome, bad_request, conflict, refuse_query};
 use crate::admin::metadata::{changed, current, viewed};
 use crate::cluster::group_state::ROWS_MAX;
@@ -37,9 +37,10 @@ pub(crate) fn routes(node: Node, kinds: Kinds, access: &Access) -> Router {
     let remove = Router::new().route("/topics/{name}/removals", post(remove));
     access
         .guard(AccessRole::Read, read)
-        .merge(access.guard(AccessRole::Operate, change))
-        .merge(access.guard(AccessRole::Destroy, remove))
+        .merge(access.guard(AccessRole::Operate, with_audited_bodies(change)))
+        .merge(access.guard(AccessRole::Destroy, with_audited_bodies(remove)))
         .layer(Extension(kinds))
+        .layer(Extension(access.clone()))
         .with_state(node)
 }
 
@@ -107,11 +108,14 @@ async fn describe(
 async fn change(
     State(node): State<Node>,
     Extension(kinds): Extension<Kinds>,
+    Extension(access): Extension<Access>,
     Path(name): Path<String>,
+    headers: HeaderMap,
     query: RawQuery,
     Json(change): Json<TopicChange>,
 ) -> Outcome {
     refuse_query(query)?;
+    let may_erase = access.has_role_for_data(&headers);
     let takes_any_epoch = matches!(
         change,
         TopicChange::Alter { epoch: None, .. } | TopicChange::AddPartitions { epoch: None, .. }
@@ -119,7 +123,7 @@ async fn change(
     let (epoch, mut attempts) = (|registry: &Registry| registry.topic(&name).map(Topic::epoch), 0);
     loop {
         let registry = current(&node).await?;
-        let outcome = attempt(&node, &kinds, &registry, &name, change.clone()).await;
+        let outcome = attempt(&node, &kinds, &registry, &name, change.clone(), may_erase).await;
         let was_overtaken = matches!(outcome, Err((StatusCode::CONFLICT, _)))
             && epoch(&registry) != epoch(&node.metadata());
         attempts += 1;
@@ -135,6 +139,7 @@ async fn attempt(
     registry: &Registry,
     name: &str,
     change: TopicChange,
+    may_erase: bool,
 ) -> Outcome {
     let topic = match change {
         TopicChange::Create { kind, partitions, pins, config } => {
@@ -148,6 +153,9 @@ async fn attempt(
             let topic = find(registry, name, epoch)?;
             let has_voters = config.spread.voters.is_some();
             let mut config = config.apply(topic.config().clone()).map_err(conflict)?;
+            if !may_erase {
+                refuse_other_settings(topic.config(), &config)?;
+            }
             if has_voters {
                 config.keep_voters(name);
             }
@@ -165,6 +173,15 @@ async fn attempt(
     };
     let (name, partitions, epoch) = (topic.name(), topic.partitions(), topic.epoch());
     Ok(format!("topic {name:?} has {partitions} partitions, at epoch {epoch}\n"))
+}
+
+/// Only its service knows which of a topic's settings can erase data.
+fn refuse_other_settings(old: &TopicConfig, new: &TopicConfig) -> Result<(), Answer> {
+    if old.settings == new.settings && old.metadata == new.metadata {
+        return Ok(());
+    }
+    let why = "a topic's settings and metadata can erase its data: with server.admin_roles.strict they need the destroy role\n";
+    Err((StatusCode::FORBIDDEN, why.to_owned()))
 }
 
 /// A topic that is gone is no error: the request may be a repetition.

@@ -4,10 +4,12 @@
 //! files ─start, SIGHUP, a change→ judged ─→ [settings in force] ─handshake→ stream, user
 //! ```
 //!
-//! Promise: if new files are invalid, the old certificates stay in use; open connections are not touched. A changed file
-//! is used only after two reads have returned the same content, so half-written files are ignored.
+//! Promise: if new files are invalid, the old certificates stay in use; open connections are not touched. A certificate that
+//! has expired never replaces a valid one, and one that is not valid yet waits until it is. A changed file is used only after
+//! two reads have returned the same content, so half-written files are ignored.
 //! Not here: what a user may do, which each service decides.
 
+mod dates;
 mod version_1;
 
 use std::error::Error;
@@ -29,6 +31,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certificate};
 
+use self::dates::{check_dates, tell_dates};
 use self::version_1::WithVersion1;
 
 /// The name by which log filters know this module.
@@ -105,6 +108,10 @@ pub struct ClientTls {
 
 struct State {
     in_force: Arc<ServerConfig>,
+    /// Its certificates.
+    chain: Vec<u8>,
+    /// Whether `tried` was refused only for its dates.
+    awaits_dates: bool,
     /// Contents that were used or refused last.
     tried: Content,
     /// Contents at the previous poll, if they were different.
@@ -132,9 +139,11 @@ impl ClientTls {
     ) -> Result<Self, ClientTlsError> {
         let tried = config.read().map_err(|error| error.in_table(table))?;
         let in_force = config.judge(&tried).map_err(|error| error.in_table(table))?;
-        tell_dates(&tried.cert);
-        let state = Mutex::new(State { in_force, tried, seen: None, refused: None });
-        Ok(Self { table, config: config.clone(), state })
+        tell_dates(table, &tried.cert);
+        let chain = tried.cert.clone();
+        let state =
+            State { in_force, chain, awaits_dates: false, tried, seen: None, refused: None };
+        Ok(Self { table, config: config.clone(), state: Mutex::new(state) })
     }
 
     /// Whether the files can be used today.
@@ -172,7 +181,12 @@ impl ClientTls {
         let content = self.config.read();
         let mut state = self.lock();
         match content {
-            Ok(content) if content == state.tried => state.seen = None,
+            Ok(content) if content == state.tried => {
+                state.seen = None;
+                if state.awaits_dates && check_dates(&content.cert).is_ok() {
+                    self.apply(&mut state, Ok(content));
+                }
+            }
             Ok(content) if state.seen.as_ref() == Some(&content) => {
                 self.apply(&mut state, Ok(content));
             }
@@ -185,12 +199,21 @@ impl ClientTls {
         state.seen = None;
         let judged = content.and_then(|content| {
             state.tried = content;
-            self.config.judge(&state.tried)
+            state.awaits_dates = false;
+            let settings = self.config.judge(&state.tried)?;
+            match check_dates(&state.tried.cert) {
+                Err(why) if check_dates(&state.chain).is_ok() => {
+                    state.awaits_dates = true;
+                    Err(wrong("cert", &self.config.cert)(why))
+                }
+                _ => Ok(settings),
+            }
         });
         let outcome = match judged {
             Ok(settings) => {
                 state.in_force = settings;
-                tell_dates(&state.tried.cert);
+                state.chain.clone_from(&state.tried.cert);
+                tell_dates(self.table, &state.chain);
                 tracing::info!(target: LOG_TARGET, "certificates for clients reloaded");
                 "ok"
             }
@@ -340,37 +363,6 @@ fn is_list_of(list: &[u8], authorities: &[Vec<u8>]) -> bool {
     })
 }
 
-/// Whether today is within the dates of a whole chain.
-fn check_dates(chain: &[u8]) -> Result<(), String> {
-    for der in certificates_in(chain).unwrap_or_default() {
-        let Ok((_, certificate)) = X509Certificate::from_der(&der) else { continue };
-        let (name, validity) = (certificate.subject(), certificate.validity());
-        if !validity.is_valid() {
-            let (from, until) = (validity.not_before, validity.not_after);
-            return Err(format!(
-                "the certificate of {name} is valid from {from} until {until} only"
-            ));
-        }
-    }
-    Ok(())
-}
-
-/// Exports when the first certificate of a chain ends that has come into force, and warns of one that clients refuse.
-fn tell_dates(chain: &[u8]) {
-    if let Err(why) = check_dates(chain) {
-        tracing::warn!(target: LOG_TARGET, why, "clients refuse this node's certificate");
-    }
-    let chain = certificates_in(chain).unwrap_or_default();
-    let ends = chain.iter().filter_map(|der| {
-        let (_, certificate) = X509Certificate::from_der(der).ok()?;
-        Some(certificate.validity().not_after.timestamp())
-    });
-    if let Some(first) = ends.min() {
-        let name = "polyraft_certificate_expiry_timestamp_seconds";
-        metrics::gauge!(name, "certificate" => "clients").set(first as f64);
-    }
-}
-
 fn wrong<E: Into<Box<dyn Error + Send + Sync>>>(
     key: &'static str,
     path: &Path,
@@ -385,3 +377,6 @@ fn common_name(certificate: &CertificateDer<'_>) -> Option<CertifiedUser> {
     let name = certificate.subject().iter_common_name().last()?.as_str().ok()?;
     (!name.is_empty()).then(|| CertifiedUser(name.into()))
 }
+
+#[cfg(test)]
+mod tests;

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use polyraft::{NodeConfig, config_text};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::access::AdminAccessConfig;
+use crate::access::{AdminAccessConfig, AdminRolesConfig, AdminSecurity};
 use crate::listener::client_tls::ClientTlsConfig;
 use crate::server_keys::{client_tls, client_urls, default_admin_listen};
 
@@ -40,8 +40,18 @@ pub(super) struct ServerTable<S> {
     pub client_tls: Option<ClientTlsConfig>,
     #[serde(default)]
     pub admin_access: AdminAccessConfig,
+    #[serde(default, deserialize_with = "client_tls")]
+    pub admin_tls: Option<ClientTlsConfig>,
+    #[serde(default)]
+    pub admin_roles: AdminRolesConfig,
     #[serde(default)]
     pub service: S,
+}
+
+impl<S> ServerTable<S> {
+    pub fn admin_security(&self) -> AdminSecurity {
+        AdminSecurity { tls: self.admin_tls.clone(), roles: self.admin_roles.clone() }
+    }
 }
 
 fn client_listen<'de, D: Deserializer<'de>>(from: D) -> Result<Option<SocketAddr>, D::Error> {

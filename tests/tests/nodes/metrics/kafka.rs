@@ -32,9 +32,10 @@ const OF_RECORDS: [&str; 7] = [
     "polyraft_kafka_request_duration_seconds",
     "polyraft_kafka_requests_total",
 ];
-const OF_A_GROUP: [&str; 3] = [
+const OF_A_GROUP: [&str; 4] = [
     "polyraft_kafka_consumer_groups",
     "polyraft_kafka_consumer_lag_max_records",
+    "polyraft_kafka_consumer_lag_records",
     "polyraft_kafka_rebalances_total",
 ];
 const COMPACTED: [(&str, &str); 2] =

@@ -7,6 +7,7 @@ use std::pin::Pin;
 use bytes::Bytes;
 use tonic::{Code, Request, Response, Status};
 
+use super::audited_change::AuditedChange;
 use super::lease::wait_until_ready;
 use crate::auth::tokens::{COSTS, NO_HASH, hash, imported, is_right, proof_of, sign};
 use crate::keyspace::handle::mismatched;
@@ -35,10 +36,23 @@ impl AuthService {
     ) -> Result<Option<ResponseHeader>, Status> {
         let keyspace = self.0.pick(request).await?;
         wait_until_ready(&self.0).await?;
-        match keyspace.propose(command).await? {
-            (AnswerKind::Done(header), term) => Ok(keyspace.header_in(Some(header), term)),
-            _ => Err(mismatched()),
-        }
+        let audit = AuditedChange::of(&self.0, request, &keyspace, &command);
+        let stays_on = self.0.are_closed() && matches!(command, CommandKind::DisableAuth(_));
+        // A task of its own: a change has its line also if its client leaves.
+        let change = tokio::spawn(async move {
+            let outcome = match stays_on {
+                true => Err(Status::failed_precondition(
+                    "polyraft: authentication stays on, because server.root_hash_file is set",
+                )),
+                false => keyspace.propose(command).await,
+            };
+            audit.note(outcome.as_ref().err()).await;
+            match outcome? {
+                (AnswerKind::Done(header), term) => Ok(keyspace.header_in(Some(header), term)),
+                _ => Err(mismatched()),
+            }
+        });
+        change.await.map_err(|_| crate::limits::statuses::stopped())?
     }
 
     /// Answers a question about users and roles.
@@ -60,14 +74,19 @@ impl AuthService {
     }
 
     /// What is stored of a password, which is hashed in the turn of the request's keyspace, or of the client's own hash.
+    /// `change` is what it is for.
     async fn hashed<T>(
         &self,
         request: &Request<T>,
+        change: CommandKind,
         password: String,
         hashed: &str,
     ) -> Result<Bytes, Status> {
         let keyspace = self.0.pick(request).await?;
-        keyspace.require_root(true).await?;
+        if let Err(refusal) = keyspace.require_root(true).await {
+            AuditedChange::of(&self.0, request, &keyspace, &change).note(Some(&refusal)).await;
+            return Err(refusal);
+        }
         if password.is_empty() && !hashed.is_empty() {
             return imported(hashed).ok_or_else(|| {
                 let (least, most) = COSTS.into_inner();
@@ -195,12 +214,14 @@ impl Auth for AuthService {
         let AuthUserAddRequest { name, password, options, hashed_password } =
             request.get_ref().clone();
         let has_none = options.is_some_and(|options| options.no_password);
+        let command = |password| CommandKind::AddUser(AddUser { name: name.clone(), password });
         let password = match has_none {
             true => Bytes::new(),
-            false => self.hashed(&request, password, &hashed_password).await?,
+            false => {
+                self.hashed(&request, command(Bytes::new()), password, &hashed_password).await?
+            }
         };
-        let command = CommandKind::AddUser(AddUser { name, password });
-        let header = self.change(&request, command).await?;
+        let header = self.change(&request, command(password)).await?;
         Ok(Response::new(AuthUserAddResponse { header }))
     }
 
@@ -210,13 +231,16 @@ impl Auth for AuthService {
     ) -> Result<Response<AuthUserChangePasswordResponse>, Status> {
         let AuthUserChangePasswordRequest { name, password, hashed_password } =
             request.get_ref().clone();
+        let command =
+            |password| CommandKind::ChangePassword(ChangePassword { name: name.clone(), password });
         let password = match password.is_empty() && hashed_password.is_empty() {
             // As in etcd, the user cannot sign in until the next change.
             true => NO_HASH.into(),
-            false => self.hashed(&request, password, &hashed_password).await?,
+            false => {
+                self.hashed(&request, command(Bytes::new()), password, &hashed_password).await?
+            }
         };
-        let command = CommandKind::ChangePassword(ChangePassword { name, password });
-        let header = self.change(&request, command).await?;
+        let header = self.change(&request, command(password)).await?;
         Ok(Response::new(AuthUserChangePasswordResponse { header }))
     }
 

@@ -1,5 +1,6 @@
 //! etcd's gRPC services, one module each, and what only they need.
 
+mod audited_change;
 pub(crate) mod auth;
 pub(crate) mod cluster;
 pub(crate) mod election;

@@ -242,3 +242,24 @@ async fn a_user_reaches_its_keyspace_while_that_has_no_authentication() {
             .contains("invalid auth token")
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_a_first_root_none_of_many_first_requests_finds_a_keyspace_open() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("hash");
+    std::fs::write(&file, format!("\u{feff}{}\r\n", crate::FirstRoot::hash_of("pw"))).unwrap();
+    let node = Lone::start_as(1, settings_with(|it| it.root_hash_file = Some(file))).await;
+    let until = Instant::now() + DEADLINE;
+    let put = async || loop {
+        let answer = ask(&node, "", "kv/put", json!({ "key": "YQ==" })).await;
+        assert!(!answer.starts_with("HTTP/1.1 200") && Instant::now() < until, "{answer}");
+        if answer.contains("user name is empty") {
+            return;
+        }
+    };
+    tokio::join!(put(), put(), put(), put());
+
+    let root = sign_in(&node, "root", "pw").await.unwrap();
+    must(&node, &root, "kv/put", json!({ "key": "YQ==" })).await;
+    assert!(ask(&node, &root, "auth/disable", json!({})).await.contains("stays on"));
+}

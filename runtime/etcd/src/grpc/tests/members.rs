@@ -125,7 +125,7 @@ async fn only_root_of_the_operators_keyspace_changes_nodes() {
     };
     let method = |name: &str, outcome: &str| format!("/etcdserverpb.Cluster/{name} {outcome}");
     assert_eq!(
-        audit.lines().map(outcomes).collect::<Vec<_>>(),
+        audit.lines().filter(|line| line.contains(".Cluster/")).map(outcomes).collect::<Vec<_>>(),
         [
             method("MemberAdd", "refused"),
             method("MemberAdd", "failed"),

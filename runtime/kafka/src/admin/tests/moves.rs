@@ -83,7 +83,7 @@ async fn elections_return_to_the_preferred_leader_if_it_runs() {
 
     cluster.brokers[0].node.stop().await;
     lead(0, 2).await;
-    until(async || (broker.brokers().len() == 2).then_some(())).await;
+    until(async || (broker.brokers(None).len() == 2).then_some(())).await;
     assert_eq!(elect(broker, 0, Some(&[0])).await, [(0, unavailable)]);
 }
 

@@ -12,8 +12,12 @@ use crate::security::{Right, Scope};
 
 impl Client {
     async fn sign_in(&mut self, password: &str) -> ErrorCode {
-        let scram = ScramClient::new(Hash::Sha256, "ada", password);
-        self.call(&SaslHandshakeRequest { mechanism: Hash::Sha256.mechanism().into() }).await;
+        self.sign_in_as("ada", password, Hash::Sha256).await
+    }
+
+    pub(super) async fn sign_in_as(&mut self, name: &str, password: &str, hash: Hash) -> ErrorCode {
+        let scram = ScramClient::new(hash, name, password);
+        self.call(&SaslHandshakeRequest { mechanism: hash.mechanism().into() }).await;
         let challenge =
             self.call(&SaslAuthenticateRequest { auth_bytes: scram.first() }).await.auth_bytes;
         self.call(&SaslAuthenticateRequest { auth_bytes: scram.last(&challenge).0 })
@@ -50,7 +54,7 @@ async fn a_bad_request_ends_its_connection_after_the_answers_before_it() {
 #[tokio::test]
 async fn a_node_that_is_cut_off_from_most_names_all_brokers_and_ends_the_connection() {
     let brokers = Brokers::start(3, false, |it| it).await;
-    let (broker, count) = (brokers.broker(1), || brokers.broker(1).brokers().len());
+    let (broker, count) = (brokers.broker(1), || brokers.broker(1).brokers(None).len());
     brokers.broker(3).node.stop().await;
     until(async || (count() == 2).then_some(())).await;
     brokers.broker(2).node.stop().await;

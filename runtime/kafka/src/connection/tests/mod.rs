@@ -7,6 +7,7 @@ mod hangs;
 mod large;
 mod order;
 mod partitions;
+mod users;
 mod versions;
 
 use polyraft::{GroupHandle, NodeId, StateMachine, TopicSpec};

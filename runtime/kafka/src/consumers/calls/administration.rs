@@ -22,12 +22,8 @@ use crate::protocol::describe_groups::{
     DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup,
 };
 use crate::protocol::list_groups::{ListGroupsRequest, ListGroupsResponse, ListedGroup};
-use crate::security::{Caller, Resource, Right};
+use crate::security::{Caller, Operation, Resource};
 
-/// The bits of Kafka's ACL operations.
-const READ: i32 = 1 << 3;
-const DELETE: i32 = 1 << 6;
-const DESCRIBE: i32 = 1 << 8;
 /// The type of all groups: their members assign the partitions.
 const CLASSIC: &str = "classic";
 /// From this version on, DescribeGroups has an error for an unknown group.
@@ -81,9 +77,8 @@ impl Coordinators {
                 group.error_message = Some(format!("Group {id} not found."));
             }
             if request.include_authorized_operations && group.error_code == ErrorCode::NONE {
-                let bit = |right, bit| if caller.may(right, Resource::Group(id)) { bit } else { 0 };
-                group.authorized_operations =
-                    DESCRIBE | bit(Right::Read, READ) | bit(Right::Admin, DELETE);
+                let all = [Operation::Read, Operation::Delete, Operation::Describe];
+                group.authorized_operations = caller.bits_of(&all, Resource::Group(id));
             }
             response.groups.push(DescribedGroup { group_id: id.clone(), ..group });
             consume_budget().await;
@@ -154,7 +149,7 @@ impl Coordinators {
         id: &str,
         found: &mut Found,
     ) -> Result<Receiver<Response>, ErrorCode> {
-        check_right(caller, Right::Admin, id)?;
+        check_right(caller, Operation::Delete, id)?;
         let how = DeleteGroup { unless_offsets: false };
         self.find_once(id, found).await?.with(|table| table.delete(id, how))
     }

@@ -23,7 +23,7 @@ use crate::protocol::offset_delete::{
     OffsetDeleteRequest, OffsetDeleteResponse, OffsetDeleteResponsePartition,
     OffsetDeleteResponseTopic,
 };
-use crate::security::{Caller, Resource, Right};
+use crate::security::{Caller, Operation, Resource};
 
 /// For each partition of a request, in its order: the partition, or why nothing is done for it.
 type Verdicts = Vec<Result<PartitionId, ErrorCode>>;
@@ -42,7 +42,7 @@ impl Coordinators {
         });
         let topics: Vec<_> = topics.collect();
         let outcome = async {
-            check_right(caller, Right::Read, &request.group_id)?;
+            check_right(caller, Operation::Read, &request.group_id)?;
             let mut verdicts = self.judge(caller, &topics).await?;
             if verdicts.iter().any(Result::is_ok)
                 && let Err(error) = self.commit(&request, &mut verdicts).await
@@ -107,7 +107,7 @@ impl Coordinators {
         }
         for (key, indexes) in topics {
             let topic =
-                key.find_if(&registry, |name| caller.may(Right::Read, Resource::Topic(name)));
+                key.find_if(&registry, |name| caller.may(Operation::Read, Resource::Topic(name)));
             let judge = |index: &i32| {
                 partition_id(Some(topic?), *index).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
             };
@@ -152,7 +152,7 @@ impl Coordinators {
         group: &str,
         topics: &[(&str, Vec<i32>)],
     ) -> Result<Verdicts, ErrorCode> {
-        check_right(caller, Right::Admin, group)?;
+        check_right(caller, Operation::Delete, group)?;
         let keyed = topics.iter().map(|(name, indexes)| (TopicKey::Name(name), indexes.clone()));
         let mut verdicts = self.judge(caller, &Vec::from_iter(keyed)).await?;
         if group.is_empty() {

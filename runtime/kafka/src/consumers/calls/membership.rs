@@ -30,7 +30,7 @@ use crate::protocol::leave_group::{
     LeaveGroupRequest, LeaveGroupResponse, MemberIdentity, MemberResponse,
 };
 use crate::protocol::sync_group::{SyncGroupRequest, SyncGroupResponse};
-use crate::security::{Caller, Right};
+use crate::security::{Caller, Operation};
 
 /// FindCoordinator's key types.
 const GROUP_KEY: i8 = 0;
@@ -61,7 +61,7 @@ impl Coordinators {
         for key in keys {
             consume_budget().await;
             let found = match check_key(caller, request.key_type, &key) {
-                Ok(()) => self.find(&key, &mut search).await,
+                Ok(()) => self.find(caller, &key, &mut search).await,
                 Err(refusal) => Err(refusal),
             };
             let (error_code, error_message, node_id, host, port) = match found {
@@ -186,6 +186,7 @@ impl Coordinators {
     /// The groups of one request share a `search`, and so its waits.
     async fn find(
         &self,
+        caller: &Caller,
         group: &str,
         search: &mut Option<Search>,
     ) -> Result<Broker, (ErrorCode, String)> {
@@ -206,7 +207,8 @@ impl Coordinators {
         loop {
             let leader =
                 self.cluster.node.partition(topic, index).and_then(|it| self.cluster.leader(&it));
-            match leader.and_then(|(node, _)| self.cluster.broker(node)) {
+            match leader.and_then(|(node, _)| self.cluster.broker(node, caller.listener.as_deref()))
+            {
                 Some(broker) => return Ok(broker),
                 None if Instant::now() < *end => sleep(ELECTION_POLL).await,
                 None => break,
@@ -284,7 +286,7 @@ fn check_key(caller: &Caller, key_type: i8, key: &str) -> Result<(), (ErrorCode,
 
 /// The empty group id may have offsets, but no members.
 fn check_member(caller: &Caller, group: &str) -> Result<(), ErrorCode> {
-    check_right(caller, Right::Read, group)?;
+    check_right(caller, Operation::Read, group)?;
     (!group.is_empty()).then_some(()).ok_or(ErrorCode::INVALID_GROUP_ID)
 }
 

@@ -10,6 +10,7 @@ mod log;
 mod membership;
 mod offsets;
 mod topics;
+mod users;
 
 pub use cluster::*;
 pub use connect::*;
@@ -17,3 +18,4 @@ pub use log::*;
 pub use membership::*;
 pub use offsets::*;
 pub use topics::*;
+pub use users::*;

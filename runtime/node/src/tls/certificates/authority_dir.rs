@@ -16,6 +16,7 @@
 //! Not here: bringing the files to the nodes.
 //! Source: RFC 5280, sections 4.2.1.1 and 5.
 
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -24,7 +25,9 @@ use rcgen::{
     CertificateRevocationListParams, Issuer, KeyIdMethod, KeyPair, RevokedCertParams, SerialNumber,
 };
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer};
-use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certificate, X509Name};
+use x509_parser::prelude::{
+    CertificateRevocationList, FromDer as _, GeneralName, X509Certificate, X509Name,
+};
 
 use super::certificate_error::malformed;
 use super::key_files::{
@@ -110,7 +113,7 @@ impl AuthorityDir {
     }
 
     /// Issues another certificate with another key for a node, in the place of the one that it has;
-    /// returns the paths of certificate and key.
+    /// returns the paths of certificate and key. It is for the same hosts.
     ///
     /// # Errors
     /// It has none, or it cannot be made or written.
@@ -119,8 +122,9 @@ impl AuthorityDir {
     /// See [`AuthorityDir::revoke_node`].
     pub fn rotate(&self, node: NodeId) -> Result<(PathBuf, PathBuf), CertificateError> {
         let (certificate, key) = node_files(&self.dir, node);
-        read_certificates(&certificate)?;
-        let NodeCertificate { chain_pem, key_pem, .. } = self.authority()?.issue(node)?;
+        let hosts = hosts_of(&leaf_in(&certificate)?);
+        let NodeCertificate { chain_pem, key_pem, .. } =
+            self.authority()?.issue_for_hosts(node, &hosts)?;
         replace(&key, &key_pem, KEY_MODE)?;
         replace(&certificate, &chain_pem, CERTIFICATE_MODE)?;
         Ok((certificate, key))
@@ -316,6 +320,22 @@ impl AuthorityDir {
         found.sort();
         Ok(found)
     }
+}
+
+/// The names and IP addresses that a certificate is for.
+fn hosts_of(der: &CertificateDer<'_>) -> Vec<String> {
+    let Ok((_, certificate)) = X509Certificate::from_der(der) else { return Vec::new() };
+    let Ok(Some(names)) = certificate.subject_alternative_name() else { return Vec::new() };
+    let host = |name: &GeneralName<'_>| match *name {
+        GeneralName::DNSName(name) => Some(name.to_owned()),
+        GeneralName::IPAddress(bytes) => {
+            let address = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+            let address = address.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
+            Some(address.ok()?.to_string())
+        }
+        _ => None,
+    };
+    names.value.general_names.iter().filter_map(host).collect()
 }
 
 /// The certificate in the bundle at `path` that belongs to `key`.

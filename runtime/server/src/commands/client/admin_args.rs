@@ -17,7 +17,7 @@ use clap::{Arg, Args, Command};
 use serde::de::DeserializeOwned;
 
 use crate::access_token::AccessToken;
-use crate::admin_client::{self, AdminError};
+use crate::admin_client::{self, AdminError, HTTPS};
 use crate::commands::error::CommandError;
 
 /// What names the token's file.
@@ -35,10 +35,10 @@ const CLEAR: &str = "\x1b[2J\x1b[H";
 #[derive(Debug, Args)]
 pub(crate) struct AdminArgs {
     /// The node's admin address, or its URL.
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:2381", value_parser = NoCredentials(admin_address))]
+    #[arg(long, value_name = "HOST:PORT", env = "POLYRAFT_ADMIN", hide_env_values = true, default_value = "127.0.0.1:2381", value_parser = NoCredentials(admin_address))]
     pub admin: String,
     /// The file with a token of the read role, if the node requires one.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", env = "POLYRAFT_ADMIN_TOKEN_FILE", hide_env_values = true)]
     pub token_file: Option<PathBuf>,
     /// Print the node's answer as JSON.
     #[arg(long)]
@@ -79,10 +79,13 @@ impl<P: TypedValueParser> TypedValueParser for NoCredentials<P> {
 }
 
 pub(crate) fn admin_address(text: &str) -> Result<String, String> {
-    if text.to_ascii_lowercase().starts_with("https://") {
-        return Err("the admin interface has no TLS; use HOST:PORT or http://HOST:PORT/".to_owned());
+    match text.split_at_checked(HTTPS.len()) {
+        Some((scheme, rest)) if scheme.eq_ignore_ascii_case(HTTPS) => {
+            let address = host_port(rest).map_err(|_| "expected https://HOST:PORT")?;
+            Ok(format!("{HTTPS}{address}"))
+        }
+        _ => host_port(text),
     }
-    host_port(text)
 }
 
 /// An address that may be written as the URL of the status page.
@@ -254,13 +257,14 @@ mod tests {
             assert_eq!(host_port(text).unwrap(), "127.0.0.1:2381");
         }
         assert_eq!(host_port("http://[::1]:2381/").unwrap(), "[::1]:2381");
+        assert_eq!(admin_address("HTTPS://node:2381/").unwrap(), "https://node:2381");
         for text in ["127.0.0.1", ":2381", "https://node:2381/", "http://node/", "node:99999"] {
             assert!(host_port(text).unwrap_err().contains("http://HOST:PORT/"), "{text}");
         }
     }
 
     #[test]
-    fn https_and_credentials_are_refused_without_showing_the_password() {
+    fn credentials_are_refused_without_showing_the_password() {
         for command in [
             "status",
             "cluster check",
@@ -268,7 +272,7 @@ mod tests {
             "cluster drain 3 --token-file t",
         ] {
             for (address, rule) in [
-                ("https://node:2381", "has no TLS"),
+                ("https://node", "expected https://HOST:PORT"),
                 ("http://user:secret@node", "no user or password"),
                 ("https://user:secret@node:2381/", "no user or password"),
                 ("user:a@/secret@node:2381", "no user or password"),

@@ -22,10 +22,10 @@ use crate::commands::error::change::ChangeError;
 #[derive(Debug, Args)]
 pub(crate) struct ChangeArgs {
     /// The admin address of any node, or its URL.
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:2381", value_parser = NoCredentials(admin_address))]
+    #[arg(long, value_name = "HOST:PORT", env = "POLYRAFT_ADMIN", hide_env_values = true, default_value = "127.0.0.1:2381", value_parser = NoCredentials(admin_address))]
     admin: String,
     /// The file with a token: of the role operate, or destroy for what cannot be taken back.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", env = "POLYRAFT_ADMIN_TOKEN_FILE", hide_env_values = true)]
     token_file: PathBuf,
     #[command(flatten)]
     wait: WaitArgs,

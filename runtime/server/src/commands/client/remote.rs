@@ -36,10 +36,10 @@ const SHOWN_EVERY: [Duration; 2] = [Duration::from_millis(200), Duration::from_s
 #[derive(Debug, Args)]
 pub(crate) struct RemoteArgs {
     /// The admin address of any node, or its URL.
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:2381", value_parser = NoCredentials(admin_address))]
+    #[arg(long, value_name = "HOST:PORT", env = "POLYRAFT_ADMIN", hide_env_values = true, default_value = "127.0.0.1:2381", value_parser = NoCredentials(admin_address))]
     admin: String,
     /// The file with a token: of the role operate, or destroy for what can overwrite or lose data.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", env = "POLYRAFT_ADMIN_TOKEN_FILE", hide_env_values = true)]
     token_file: PathBuf,
 }
 

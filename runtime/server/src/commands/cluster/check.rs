@@ -27,10 +27,10 @@ pub(super) struct CheckArgs {
           default_missing_value = "10m", value_parser = duration)]
     wait: Option<Duration>,
     /// The admin address of any node, or its URL.
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:2381", value_parser = NoCredentials(admin_address))]
+    #[arg(long, value_name = "HOST:PORT", env = "POLYRAFT_ADMIN", hide_env_values = true, default_value = "127.0.0.1:2381", value_parser = NoCredentials(admin_address))]
     admin: String,
     /// The file with a token of the read role, if the node requires one.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", env = "POLYRAFT_ADMIN_TOKEN_FILE", hide_env_values = true)]
     token_file: Option<PathBuf>,
 }
 

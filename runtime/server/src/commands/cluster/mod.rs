@@ -183,10 +183,10 @@ struct FoundArgs {
           value_parser = clap::value_parser!(u64).range(1..))]
     without: Vec<u64>,
     /// The admin address of one of the nodes that wait, or its URL.
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:2381", value_parser = NoCredentials(admin_address))]
+    #[arg(long, value_name = "HOST:PORT", env = "POLYRAFT_ADMIN", hide_env_values = true, default_value = "127.0.0.1:2381", value_parser = NoCredentials(admin_address))]
     admin: String,
     /// The file with a token of the destroy role.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", env = "POLYRAFT_ADMIN_TOKEN_FILE", hide_env_values = true)]
     token_file: PathBuf,
 }
 

@@ -3,16 +3,18 @@
 use std::net::SocketAddr;
 
 use polyraft::{NodeConfig, with_causes};
-use polyraft_service::access::AdminAccessConfig;
+use polyraft_etcd::FirstRoot;
+use polyraft_kafka::security::FirstUser;
+use polyraft_service::access::{AdminAccessConfig, AdminSecurity};
 use polyraft_service::listener::client_tls::ClientTls;
 pub use polyraft_service::node_command::NodeArgs;
 use polyraft_service::node_command::review::Finding;
-use polyraft_service::node_command::{self, Application, LOG_TARGET, NodeError};
+use polyraft_service::node_command::{self, Application, BoxError, LOG_TARGET, NodeError};
 use polyraft_service::server::{Process, Server};
 
 use crate::commands::error::CommandError;
 use crate::config_review::review;
-use crate::instance::{Instance, InstanceError, KAFKA_TLS};
+use crate::instance::{Instance, InstanceError, kafka_tls};
 use crate::server_config::ConsistentSettings;
 
 struct EtcdAndKafka;
@@ -25,15 +27,26 @@ impl Application for EtcdAndKafka {
         (server.admin_listen, &server.admin_access)
     }
 
+    fn admin_security(settings: &Self::Settings) -> AdminSecurity {
+        settings.0.admin_security()
+    }
+
     fn review(&self, config: &NodeConfig, settings: &Self::Settings) -> Vec<Finding> {
         review(config, &settings.0)
     }
 
     fn check_files(ConsistentSettings(server): &Self::Settings) -> Vec<String> {
-        let kafka = server.kafka.as_ref().and_then(|kafka| kafka.tls.as_ref());
-        let kafka = kafka.map(|tls| ClientTls::check_table(KAFKA_TLS, tls));
-        let checked = server.client_tls.iter().map(ClientTls::check).chain(kafka);
-        checked.filter_map(Result::err).map(|error| with_causes(&error)).collect()
+        let mut errors: Vec<Option<BoxError>> = Vec::new();
+        errors.extend(server.client_tls.iter().map(|tls| error_of(ClientTls::check(tls))));
+        errors.extend(server.root_hash_file.iter().map(|it| error_of(FirstRoot::from_file(it))));
+        if let Some(kafka) = &server.kafka {
+            errors.extend(
+                kafka_tls(kafka).map(|(table, tls)| error_of(ClientTls::check_table(table, tls?))),
+            );
+            errors
+                .extend(kafka.first_user_file.iter().map(|it| error_of(FirstUser::from_file(it))));
+        }
+        errors.into_iter().flatten().map(|error| with_causes(&*error)).collect()
     }
 
     async fn start(
@@ -55,6 +68,10 @@ impl Application for EtcdAndKafka {
         );
         Ok((instance.into_server(), std::future::pending()))
     }
+}
+
+fn error_of<T>(outcome: Result<T, impl Into<BoxError>>) -> Option<BoxError> {
+    outcome.err().map(Into::into)
 }
 
 pub(crate) async fn run(args: NodeArgs) -> Result<(), CommandError> {

@@ -144,8 +144,8 @@ fn table(users: &[UserView]) -> String {
     let mut table = Table::new(["user", "password", "grant"]);
     for user in users {
         let password = if user.has_password { "yes" } else { "no" };
-        let none = user.grants.is_empty().then(|| "none".to_owned());
-        for grant in user.grants.iter().map(Grant::to_string).chain(none) {
+        let none = (user.grants.is_empty() && user.acls.is_empty()).then(|| "none".to_owned());
+        for grant in user.grants.iter().map(Grant::to_string).chain(user.acls.clone()).chain(none) {
             table.push([user.name.clone(), password.to_owned(), grant]);
         }
     }
