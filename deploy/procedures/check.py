@@ -6,7 +6,7 @@
 Fails if a command fails, if an acknowledged key, record or offset is lost, if a consumer skips a record,
 or if the guide has commands that no drill has run.
 Each drill has machines of its own, in namespaces that end with it. `ssh` and `systemctl` are stand-ins.
-Needs root, iproute2, curl, jq, openssl, etcdctl, and systemd's `systemd-sysusers` and `systemd-tmpfiles`.
+Needs root, iproute2, curl, jq, openssl, etcdctl, kcat, Java, Maven, and systemd's `systemd-sysusers` and `systemd-tmpfiles`.
 """
 
 import argparse
@@ -22,6 +22,7 @@ sys.dont_write_bytecode = True
 
 import disaster_drills  # noqa: E402
 import drills  # noqa: E402
+import secure_drill  # noqa: E402
 from document import Block, Document  # noqa: E402
 from drills import Drill  # noqa: E402
 from operator_shell import Operator  # noqa: E402
@@ -29,7 +30,7 @@ from operator_shell import Operator  # noqa: E402
 DEPLOY = Path(__file__).resolve().parent.parent
 # Every page but the two that have examples and no procedures.
 PAGES = sorted(page for page in DEPLOY.glob("*.md") if page.name not in ("TOPICS.md", "INSPECT.md"))
-DRILLS = [*disaster_drills.DRILLS, *drills.DRILLS]
+DRILLS = [*disaster_drills.DRILLS, *drills.DRILLS, secure_drill.DRILL]
 DRILL_MAX_S = 1100
 # Begins the last line of a drill's output: the blocks that it has run.
 RAN = "ran: "
@@ -84,6 +85,8 @@ PROSE = {
     "Changing the cluster",
     "Replace a machine",
     "Operating polyraft",
+    "Other tasks",
+    "The audit log",
     "Lost quorums, and replicas that differ",
     "Recover from a lost quorum",
     "If a dead node starts with its old data",
@@ -156,6 +159,8 @@ def main() -> bool:
         parser.error(f"--binary must be a file, --jobs 1 or more, --only part of: {' '.join(map(Drill.name, DRILLS))}")
     if arguments.inside:
         return inside(chosen[arguments.inside], guide, arguments.binary)
+    if secure_drill.DRILL in chosen.values():
+        secure_drill.fetch_tools()
     with ThreadPoolExecutor(arguments.jobs) as pool:
         results = list(pool.map(lambda drill: isolated(drill, arguments.binary, arguments.verbose), chosen.values()))
     if None in results or arguments.only:

@@ -1,10 +1,12 @@
 """The checks that are written in Go, in the folder go/."""
 
+import json
 import os
 import re
+import shutil
 
 from checks.rig import STEP_S, Rig, attempt, run
-from cluster import require
+from cluster import Cluster, require
 from tools import HERE, kafka_version
 
 GO = HERE / "go"
@@ -15,6 +17,7 @@ STILL_KAFKA = {
     "log.initial.task.delay.ms": 86_400_000,
     "log.index.size.max.bytes": 65536,
 }
+KAFKA_GO = "github.com/segmentio/kafka-go@v0.4.51"
 # Patterns for franz-go's tests of features that are refused: transactions, and reading `__consumer_offsets` as a topic.
 REFUSED_TESTS = ["^TestTxn", "^TestConsumeRegex$"]
 
@@ -35,6 +38,22 @@ def franz_go_suite(rig: Rig) -> str:
     require(code == 0 and not rig.node_faults(), "\n".join(["", *quiet[-200:], errors[-3000:], *rig.node_faults()]))
     passed, skipped = (len(re.findall(f"^--- {verdict}", output, re.MULTILINE)) for verdict in ("PASS", "SKIP"))
     return f"{run(['go', 'list', '-m', module], cwd=GO).strip()}: {passed} pass, and {skipped} skip themselves"
+
+
+def kafka_go_users(rig: Rig) -> str:
+    """The library's own tests of ACLs and SCRAM. They dial port 9092 without a user, so another listener has the users."""
+    source = json.loads(run(["go", "mod", "download", "-json", KAFKA_GO], cwd=rig.folder))["Dir"]
+    program = str(rig.folder / "program")
+    # Today's Go wants to update its go.mod, which is read-only there.
+    modules = shutil.copyfile(f"{source}/go.mod", rig.folder / "go.mod")
+    run(["go", "test", "-c", "-vet=off", "-mod=mod", f"-modfile={modules}", "-o", program, "."], seconds=2 * STEP_S, cwd=source)
+    kafka = {"listeners": [{"name": "users", "listen": "127.0.0.1:0", "sasl": True}]}
+    cluster = Cluster(rig.options.binary, rig.folder / "cluster", 1, base_port=9089, kafka=kafka)
+    rig.enter_context(cluster).wait_healthy()
+    output = run([program, "-test.v", "-test.run=^TestClient.*ACLs$|UserScramCredentials$"], seconds=STEP_S, cwd=source)
+    passed = re.findall(r"^--- PASS: Test(\w+)", output, re.MULTILINE)
+    require(len(passed) == 5, output)
+    return f"{KAFKA_GO}: {', '.join(sorted(passed))}"
 
 
 def sarama(rig: Rig) -> str:

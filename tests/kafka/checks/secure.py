@@ -14,7 +14,8 @@ from checks.access import Authority, grant, set_user
 from checks.confluent import SILENT, receive, result, send, texts
 from checks.java_tools import CONSUMER
 from checks.rig import WAIT_S, Rig, attempt, contains, equal, eventually, refused, run, unique, values
-from cluster import Cluster, require, wait_for
+from cluster import Cluster, require, toml, wait_for
+from ports import free_ports
 from tools import java_tool, kafka_version
 
 SCRAM = ("SCRAM-SHA-256", "SCRAM-SHA-512")
@@ -65,7 +66,7 @@ class Login:
 
 
 def check(rig: Rig) -> str:
-    steps = rig.run_steps(rig, [tls, scram, sasl_over_tls, client_certificates, grants])
+    steps = rig.run_steps(rig, [tls, scram, sasl_over_tls, client_certificates, grants, listeners])
     return f"Java {kafka_version()} and librdkafka {confluent_kafka.libversion()[0]}: {steps}"
 
 
@@ -203,3 +204,29 @@ def grants(rig: Rig) -> None:
     eventually(lambda: refused(lambda: write(writer, "shop-orders", ["no"]), "_AUTHORIZATION_FAILED"))
     cluster.cli("kafka", "user", "remove", "read")
     eventually(lambda: is_turned_away(reader, "_AUTHENTICATION"))
+
+
+def listeners(rig: Rig) -> None:
+    """The first listener has users. A second one has another host, TLS and no users, and its clients never learn of the first."""
+    authority, ports = Authority(rig.folder / unique("ca")), free_ports(3)
+    cluster, tls = secured(rig, 3), authority.server_tls()
+    for node, port in zip(cluster.nodes, ports, strict=True):
+        keys = f'name = "outside"\nlisten = "localhost:{port}"\ntls = {toml(tls)}\n'
+        node.config_file.write_text(f"{node.config_file.read_text()}[[server.kafka.listeners]]\n{keys}")
+        node.restart()
+    inside, topic, lines = Login(cluster, mechanism=SCRAM[0]), unique("both"), values(300)
+    outside = Login(cluster, authority.cert).librdkafka({"bootstrap.servers": f"localhost:{ports[0]}"})
+
+    def is_told(settings: dict[str, Any], addresses: list[str]) -> None:
+        brokers = Producer(settings).list_topics(timeout=WAIT_S).brokers
+        equal([f"{it.host}:{it.port}" for _, it in sorted(brokers.items())], addresses)
+
+    eventually(lambda: is_told(outside, [f"localhost:{port}" for port in ports]))
+    eventually(lambda: is_told(inside.librdkafka(), [node.kafka for node in cluster.nodes]))
+    cluster.cli("topic", "create", topic, "--kind", "kafka", "--partitions", 6)
+    send(Producer({**outside, "enable.idempotence": True}), topic, lines)
+    with contextlib.closing(Consumer({**outside, "group.id": unique("group"), "auto.offset.reset": "earliest"})) as reader:
+        reader.subscribe([topic])
+        equal(sorted(texts(receive(reader, 300))), sorted(lines))
+    equal(sorted(read(inside, topic, 300, unique("group"))), sorted(lines))
+    is_turned_away(Login(cluster), "_TRANSPORT")

@@ -19,7 +19,7 @@ from kafka.admin import NewPartitions
 LEFT_OUT = {
     "test_transactional_producer_messages": "transactions",
     "test_transactional_producer_offsets": "transactions",
-    "test_create_describe_delete_acls": "the ACL requests",
+    "test_create_describe_delete_acls": "ACLs on a broker without users",
     "test_alter_replica_log_dirs": "AlterReplicaLogDirs, but a node has one data folder",
     "test_describe_metadata_quorum": "DescribeQuorum",
     "test_describe_topic_partitions": "DescribeTopicPartitions",
