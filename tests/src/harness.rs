@@ -11,3 +11,4 @@ pub use polyraft::testing::harness::{
     gate, ledger, lossy_transport, memory_handshake, memory_node, memory_records, memory_remains,
     memory_rewrite, store_faults,
 };
+pub mod toy_cipher;

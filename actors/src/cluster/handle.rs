@@ -59,6 +59,9 @@ pub(crate) struct ClusterHandle {
     pub loads: Mutex<BTreeMap<GroupId, (Moment, Duration, u64)>>,
     /// Used and total bytes.
     pub disk: Mutex<Option<(u64, u64)>>,
+    /// Leads to the program, if it makes reports.
+    pub reporter:
+        Mutex<Option<tokio::sync::mpsc::Sender<tokio::sync::oneshot::Sender<bytes::Bytes>>>>,
 }
 
 /// A change that leaves a group this node's replica, and one more at most.

@@ -14,6 +14,7 @@ pub mod moment;
 mod passes;
 pub mod positions;
 mod recovery;
+pub mod reports;
 mod restore;
 mod salvage;
 
@@ -145,6 +146,7 @@ async fn carry_out(parts: &Arc<NodeParts>, call: Kind) -> Outcome<Answer> {
             Kind::ReadBlock(call) => answer.part = block_repair::answer(parts, call).await?,
             Kind::ReadEntry(call) => answer.part = entry_repair::answer(parts, call).await?,
             Kind::CheckState(call) => answer.scrubbed = Some(salvage::check(parts, call).await?),
+            Kind::Report(_) => answer.part = reports::answer(parts).await?,
         }
         Ok(())
     };

@@ -29,7 +29,7 @@ pub struct Command {
     pub counts: ::prost::alloc::vec::Vec<Count>,
     #[prost(
         oneof = "command::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 28"
     )]
     pub kind: ::core::option::Option<command::Kind>,
 }
@@ -76,6 +76,9 @@ pub mod command {
         GrantPermission(super::super::etcdserverpb::AuthRoleGrantPermissionRequest),
         #[prost(message, tag = "19")]
         RevokePermission(super::super::etcdserverpb::AuthRoleRevokePermissionRequest),
+        /// From cluster version 15 on. The token of `proof` is valid until then, in seconds after 1970.
+        #[prost(uint64, tag = "28")]
+        RenewToken(u64),
     }
 }
 /// How many keys a range had at a revision.
@@ -165,7 +168,7 @@ pub struct Query {
     pub access: i32,
     #[prost(
         oneof = "query::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18"
     )]
     pub kind: ::core::option::Option<query::Kind>,
 }
@@ -209,6 +212,9 @@ pub mod query {
         Dump(super::Dump),
         #[prost(message, tag = "17")]
         LeasedKeys(super::LeasedKeys),
+        /// From cluster version 15 on. Until when the token with this digest was renewed.
+        #[prost(bytes, tag = "18")]
+        TokenEnd(::prost::bytes::Bytes),
     }
 }
 /// How far a query is that is answered in slices. It is empty at first, and then the `rest` of the answer before.
@@ -371,7 +377,7 @@ pub struct Answer {
     pub bytes: u64,
     #[prost(
         oneof = "answer::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25"
     )]
     pub kind: ::core::option::Option<answer::Kind>,
 }
@@ -428,6 +434,9 @@ pub mod answer {
         Dumped(super::Dumped),
         #[prost(message, tag = "24")]
         LeasedKeys(super::LeasedKeys),
+        /// In seconds after 1970; 0 if the token was not renewed.
+        #[prost(uint64, tag = "25")]
+        TokenEnd(u64),
     }
 }
 /// How a sweep, or a step of the end of a very large lease, left the keyspace.

@@ -160,7 +160,7 @@ impl Audit {
 pub(crate) async fn wait_until_ready(nodes: &[NodeAddresses]) -> Vec<Violation> {
     let (deadline, mut late) = (Instant::now() + RECOVERY_TIMEOUT, Vec::new());
     for node in nodes {
-        let admin = node.admin.to_string();
+        let admin = crate::nodes::admin_url(node.admin);
         while let Err(error) = admin_client::get(&admin, "/readyz").await {
             if Instant::now() > deadline {
                 late.push(not_recovered(format!("node {}", node.node), error.to_string()));

@@ -109,7 +109,7 @@ impl Injection {
         let (body, deadline) = (fault.to_string(), Instant::now() + INJECT_TIMEOUT);
         let request = Authorized { method: "POST", path: &path, token, body: &body };
         let answer = loop {
-            match send(&admin.to_string(), request).await {
+            match send(&crate::nodes::admin_url(admin), request).await {
                 // Its actor is between two incarnations.
                 Err(error) if error.is_passing() && Instant::now() < deadline => {
                     tokio::time::sleep(PAUSE).await;
@@ -187,13 +187,17 @@ impl EarlierFaults {
 
 async fn list(admin: SocketAddr, token: &str) -> Result<Vec<Effects>, InjectionError> {
     let request = Authorized { method: "GET", path: PATH, token, body: "" };
-    let answer = send(&admin.to_string(), request).await?;
+    let answer = send(&crate::nodes::admin_url(admin), request).await?;
     serde_json::from_slice(&answer).map_err(|source| InjectionError::Answer { admin, source })
 }
 
 async fn end(admin: SocketAddr, token: &str, id: u64) -> Result<(), InjectionError> {
     let path = format!("{PATH}/{id}");
-    send(&admin.to_string(), Authorized { method: "DELETE", path: &path, token, body: "" }).await?;
+    send(
+        &crate::nodes::admin_url(admin),
+        Authorized { method: "DELETE", path: &path, token, body: "" },
+    )
+    .await?;
     Ok(())
 }
 

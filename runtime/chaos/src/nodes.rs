@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use polyraft_api::admin_client::{Authorized, send};
@@ -139,11 +140,25 @@ async fn poll(node: NodeAddresses, view: View, token: String) {
     }
 }
 
+/// The URLs of the admin interfaces that have TLS. The types of plans and errors name a node by its socket address alone.
+static HTTPS_URLS: Mutex<BTreeMap<SocketAddr, String>> = Mutex::new(BTreeMap::new());
+
+/// From now on this process asks the admin interface at `admin` as `url`, which is `https://HOST:PORT`. Its certificate must be of
+/// a [trusted](polyraft_api::admin_client::trust) authority.
+pub fn use_https(admin: SocketAddr, url: String) {
+    HTTPS_URLS.lock().unwrap_or_else(PoisonError::into_inner).insert(admin, url);
+}
+
+pub(crate) fn admin_url(admin: SocketAddr) -> String {
+    let urls = HTTPS_URLS.lock().unwrap_or_else(PoisonError::into_inner);
+    urls.get(&admin).cloned().unwrap_or_else(|| admin.to_string())
+}
+
 /// What the node at `admin` says of itself to the bearer of `token`, which is empty where looking
 /// needs none; `None` if it does not answer.
 pub async fn report(admin: SocketAddr, token: &str) -> Option<NodeReport> {
     let request = Authorized { method: "GET", path: "/status", token, body: "" };
-    let body = send(&admin.to_string(), request).await.ok()?;
+    let body = send(&admin_url(admin), request).await.ok()?;
     serde_json::from_slice(&body).ok()
 }
 

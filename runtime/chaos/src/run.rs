@@ -233,7 +233,7 @@ impl Stage {
             if scenario.needs_injection() {
                 let request =
                     Authorized { method: "GET", path: "/chaos/faults", token: &token, body: "" };
-                let listed = send(&admin.to_string(), request).await;
+                let listed = send(&crate::nodes::admin_url(*admin), request).await;
                 listed.map_err(|source| ChaosError::TakesNoFaults { admin: *admin, source })?;
             }
             nodes.push(NodeAddresses { node: report.node, client: *client, admin: *admin });

@@ -297,7 +297,7 @@ async fn difference(
     let (path, mut why) = (format!("/cluster/comparisons/{group}"), String::new());
     for node in nodes.iter().cycle() {
         let request = Authorized { method: "POST", path: &path, token, body: "" };
-        let (answer, is_final) = match send(&node.admin.to_string(), request).await {
+        let (answer, is_final) = match send(&crate::nodes::admin_url(node.admin), request).await {
             Ok(body) => (serde_json::from_slice(&body).map_err(|it| it.to_string()), false),
             Err(error) => (Err(error.to_string()), !error.is_passing()),
         };

@@ -3,7 +3,7 @@
 pub struct Call {
     #[prost(
         oneof = "call::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20"
     )]
     pub kind: ::core::option::Option<call::Kind>,
 }
@@ -60,6 +60,9 @@ pub mod call {
         /// likewise
         #[prost(message, tag = "19")]
         PinPasses(super::PinPasses),
+        /// at any version: earlier nodes refuse it
+        #[prost(bool, tag = "20")]
+        Report(bool),
     }
 }
 /// Only the fields that belong to the call are set.
@@ -74,7 +77,7 @@ pub struct Answer {
     pub surveyed: ::core::option::Option<Surveyed>,
     #[prost(message, optional, tag = "4")]
     pub opened: ::core::option::Option<Opened>,
-    /// of a backup, and empty at its end; or a block; or of an entry
+    /// of a backup, and empty at its end; or a block; or of an entry; or a report
     #[prost(bytes = "bytes", tag = "5")]
     pub part: ::prost::bytes::Bytes,
     #[prost(message, optional, tag = "6")]

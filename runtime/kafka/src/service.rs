@@ -23,7 +23,7 @@ use crate::cluster::{
 use crate::connection::{ListenerRules, Server};
 use crate::consumers::{Coordinators, GroupsMachine};
 use crate::log::Logs;
-use crate::partition::{PartitionMachine, Tails};
+use crate::partition::{PartitionMachine, Summary, Tails};
 use crate::retention::Retention;
 use crate::security::FirstUser;
 use crate::settings::{KafkaSettings, host_and_port};
@@ -120,6 +120,13 @@ impl Service for Partitions {
             host.add_admin_routes(role, routes);
         }
         run_duties(&cluster, &tails, |task| host.until_stopped(task));
+        let reported = tails.clone();
+        host.add_to_console(move |report| {
+            for tail in reported.all() {
+                let Summary { bytes, end, .. } = tail.summary();
+                report.count_records(tail.group, bytes, end.max(0) as u64);
+            }
+        });
         let Some(KafkaPort { socket, tls, places_kept, further, .. }) = port else { return };
         if cluster.settings.advertise.is_none()
             && socket.local_addr().is_ok_and(|it| it.ip().is_unspecified())
@@ -127,6 +134,8 @@ impl Service for Partitions {
             host.until_stopped(cluster.clone().follow_own_address());
         }
         let server = run_server(cluster.clone(), tails, |task| host.until_stopped(task));
+        let coordinators = server.coordinators.clone();
+        host.add_to_console(move |report| coordinators.report(report));
         let first = (socket, tls, ListenerRules { name: None, sasl: cluster.settings.sasl });
         let further = further.into_iter().zip(&cluster.settings.listeners).map(|(port, keys)| {
             let rules = ListenerRules { name: Some(keys.name.as_str().into()), sasl: keys.sasl };

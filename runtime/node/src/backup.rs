@@ -13,6 +13,7 @@
 //! The groups are saved as a crash of all nodes at [one moment](Manifest::is_of_one_moment) could have left them.
 //! `deploy/BACKUP.md` is the manual.
 
+mod encryption;
 mod files;
 mod filling;
 mod folder;
@@ -33,6 +34,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
+pub use encryption::{Decrypt, Encrypt};
 pub use manifest::{Manifest, MissingGroup, SavedGroup};
 pub(crate) use manifest::{REGISTRY_TITLE, check_unambiguous, is_named};
 #[doc(hidden)]
@@ -64,12 +66,15 @@ pub struct BackupOptions {
     pub keep: Option<std::num::NonZeroUsize>,
     /// Is told how far it is.
     pub progress: ProgressHook,
+    /// Encrypts the groups' data. The manifest and the registry stay readable, with all names, sizes and topics' settings and metadata.
+    /// Needs cluster version 15. A folder whose last backup is encrypted takes no plain one. Default: none.
+    pub encryption: Option<Arc<dyn Encrypt>>,
 }
 
 impl Default for BackupOptions {
     fn default() -> Self {
-        let (groups, keep, progress) = Default::default();
-        Self { groups, bytes_per_second: 32 << 20, keep, progress }
+        let (groups, keep, progress, encryption) = Default::default();
+        Self { groups, bytes_per_second: 32 << 20, keep, progress, encryption }
     }
 }
 
@@ -104,6 +109,8 @@ pub struct RestoreOptions {
     pub state_versions: BTreeMap<String, u32>,
     /// More of those settings, for a service whose topics inherit some from their cluster.
     pub topic_settings: Option<TopicSettingsHook>,
+    /// Needed if the backup is encrypted.
+    pub decryption: Option<Arc<dyn Decrypt>>,
     /// Is told how far it is.
     pub progress: ProgressHook,
 }
@@ -241,12 +248,30 @@ fn listed(names: &[String]) -> String {
 
 /// Reads all of a backup, and checks every checksum. `dir` is a backup's folder, or the one above, whose newest is taken. Blocks.
 ///
+/// Of an encrypted backup this finds damaged and missing files. Only [`verify_with`] shows that a key opens it.
+///
 /// # Errors
 /// The first thing that is wrong with it. A backup that lacks groups is no error: its manifest lists them.
 pub fn verify(dir: impl AsRef<Path>) -> Result<Backup, BackupError> {
-    let backup = folder::find(dir.as_ref(), |_| true)?;
+    check(dir.as_ref(), None)
+}
+
+/// As [`verify`], and decrypts all of it. Blocks.
+///
+/// # Errors
+/// As for [`verify`]; [`BackupError::Unfit`] if the key does not fit.
+pub fn verify_with(dir: impl AsRef<Path>, key: Arc<dyn Decrypt>) -> Result<Backup, BackupError> {
+    check(dir.as_ref(), Some(key))
+}
+
+fn check(dir: &Path, key: encryption::Key) -> Result<Backup, BackupError> {
+    let backup = folder::find(dir, |_| true)?;
     files::read_registry(&backup)?;
-    backup.manifest.groups.iter().try_for_each(|group| group_files::check(&backup.dir, group))?;
+    backup
+        .manifest
+        .groups
+        .iter()
+        .try_for_each(|group| group_files::check(&backup.dir, group, &key))?;
     Ok(backup)
 }
 

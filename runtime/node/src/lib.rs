@@ -68,6 +68,8 @@ mod node;
 mod node_error;
 mod node_status;
 pub mod recovery;
+#[doc(hidden)]
+pub mod reports;
 mod space;
 #[doc(hidden)]
 pub mod test_hooks;

@@ -44,9 +44,15 @@ pub(crate) fn is_short(store: StoreKind, table: &LmdbTable) -> bool {
 
 /// The size of the file system that holds `path`, or would hold it.
 pub(crate) fn disk_bytes(path: &Path) -> Option<u64> {
+    disk_and_free_bytes(path).map(|(bytes, _)| bytes)
+}
+
+/// The same, and how much of it any user may still fill.
+pub(crate) fn disk_and_free_bytes(path: &Path) -> Option<(u64, u64)> {
     let path = std::path::absolute(path).ok()?;
     let disk = path.ancestors().find_map(|folder| rustix::fs::statvfs(folder).ok())?;
-    Some(disk.f_blocks.saturating_mul(disk.f_frsize)).filter(|bytes| *bytes > 0)
+    let [bytes, free] = [disk.f_blocks, disk.f_bavail].map(|it| it.saturating_mul(disk.f_frsize));
+    (bytes > 0).then_some((bytes, free))
 }
 
 /// Blocks until the file is defragmented, or `bytes_max` of rows were copied.

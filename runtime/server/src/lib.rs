@@ -4,7 +4,7 @@
 //! commands (dev, node, …) → Instance ─┬ Node        the runtime, as any embedder has it
 //!                                     ├ etcd        gRPC, a keyspace per group ─→ mvcc
 //!                                     ├ kafka       Kafka's protocol, a partition per group
-//!                                     ├ admin       HTTP: health, metrics, status page, chaos
+//!                                     ├ admin       HTTP: health, metrics, console, chaos
 //!                                     ├ listener    the TCP port of each of these
 //!                                     └ otlp        traces, to a collector
 //!            systemd                  readiness and watchdog, to the service manager

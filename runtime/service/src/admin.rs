@@ -6,8 +6,9 @@
 //! | `/readyz` | none | 200 if the stores work and every local group is healthy and has a leader, and no fault of its own links keeps a group from it, else 503 and why |
 //! | `/readyz/KIND` | none | the same, if this node also serves the clients of that kind of group: see `probes` |
 //! | `/readyz/KIND/writes` | none | the same, if all groups of that kind also take writes |
-//! | `/` | none | the status page: see [`crate::admin::page`] |
-//! | `/summary`, `/events` | read | what it shows |
+//! | `/` | none | the console's page: see [`crate::admin::page`] |
+//! | `/console/VIEW` | read | what it shows of the cluster: see [`console`] |
+//! | `/summary`, `/events` | read | what it shows of this node |
 //! | `/metrics` | read | Prometheus text |
 //! | `/status` | read | the node, its links, its groups and why it is not ready, as JSON |
 //! | `/groups?top=20&by=hottest` | read | the first groups, at most 1000, by `hottest`, `lag`, `term` or `name`, or after a second by `cost`: see [`crate::admin::group_ranking`]; 400 and why if it is asked otherwise |
@@ -27,13 +28,14 @@
 //! Roles, their tokens and the audit log are described in [`crate::access`]. Services add routes of their own with
 //! [`Host::add_admin_routes`](crate::host::Host::add_admin_routes).
 //!
-//! Promise: no read-only route waits for a group, a disk or a peer, except below `/cluster`, `/topics`, `/balance`, `/backup` and `/kafka`.
+//! Promise: no read-only route waits for a group, a disk or a peer, except below `/cluster`, `/topics`, `/balance`, `/backup`, `/console` and `/kafka`.
 //! Those ask other nodes for some seconds at most, or half a minute for a plan.
 
 mod balance_routes;
 pub mod chaos_routes;
 mod cluster_check;
 mod cluster_routes;
+pub mod console;
 pub mod event_log;
 pub mod event_watch;
 pub mod group_costs;
@@ -66,6 +68,7 @@ use polyraft_api::report::GroupReport;
 use tokio::net::TcpListener;
 
 use crate::access::{Access, AccessRole, with_audited_bodies};
+use crate::admin::console::{Console, Reporters};
 use crate::admin::group_costs::{BY_COST, costliest};
 use crate::admin::group_ranking::{RankedGroup, Ranking, Titled};
 use crate::admin::group_rates::GroupRates;
@@ -86,7 +89,7 @@ pub struct Admin {
     pub groups_expected: usize,
     /// Who may do what.
     pub access: Access,
-    /// What the status page shows.
+    /// What the console shows.
     pub summary: SummarySource,
 }
 
@@ -113,7 +116,7 @@ impl Admin {
         listener: TcpListener,
         stopped: impl Future<Output = ()> + Send + 'static,
     ) {
-        let (routes, watch) = self.into_routes(kinds, added);
+        let (routes, watch) = self.into_routes(kinds, added, Reporters::default());
         let listener = Listener::new(listener, "admin", descriptors::for_admin());
         tokio::select! {
             () = listener.serve(routes, stopped) => {}
@@ -126,10 +129,19 @@ impl Admin {
         self,
         kinds: Kinds,
         added: Router,
+        reporters: Reporters,
     ) -> (Router, impl Future<Output = Infallible> + Send + use<>) {
         let rates = GroupRates::default();
         let watch = rates.clone().watch(self.node.clone());
-        (self.routes(rates, kinds, added), watch)
+        let console = Console::new(self.node.clone());
+        let added = added.merge(self.access.guard(AccessRole::Read, console.clone().routes()));
+        let tasks = async {
+            tokio::select! {
+                never = watch => never,
+                never = console.run(reporters) => never,
+            }
+        };
+        (self.routes(rates, kinds, added), tasks)
     }
 
     fn routes(self, rates: GroupRates, kinds: Kinds, added: Router) -> Router {

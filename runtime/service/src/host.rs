@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::access::{Access, AccessRole};
+use crate::admin::console::{Report, Reporters};
 use crate::kinds::{self, KEYSPACE, Kinds, TopicRule};
 use crate::otlp::Otlp;
 
@@ -63,6 +64,7 @@ pub struct Host {
     /// The process's metrics.
     pub metrics: PrometheusHandle,
     admin_routes: Router,
+    pub(crate) reporters: Reporters,
     stopping: watch::Sender<bool>,
     tasks: JoinSet<()>,
 }
@@ -85,8 +87,9 @@ impl Host {
         let (kinds, machines) = machines_by_kind(&services);
         let node = Node::start(announcing(config, &services), machines).await?;
         let (stopping, tasks) = (watch::Sender::new(false), JoinSet::new());
-        let admin_routes = Router::new();
-        let mut host = Self { node, kinds, access, metrics, admin_routes, stopping, tasks };
+        let (admin_routes, reporters) = Default::default();
+        let mut host =
+            Self { node, kinds, access, metrics, admin_routes, reporters, stopping, tasks };
         for service in services {
             service.start(&mut host, otlp);
         }
@@ -101,6 +104,12 @@ impl Host {
     pub fn add_admin_routes(&mut self, needs: AccessRole, routes: Router) {
         let added = std::mem::take(&mut self.admin_routes);
         self.admin_routes = added.merge(self.access.guard(needs, routes));
+    }
+
+    /// Adds to what the console shows of this node. `add` runs every few seconds while a console is open on any node, and may
+    /// block for a moment. Call this from [`Service::start`].
+    pub fn add_to_console(&mut self, add: impl Fn(&mut Report) + Send + Sync + 'static) {
+        self.reporters.push(std::sync::Arc::new(add));
     }
 
     /// The routes that the services have added, each behind the check of its role.

@@ -234,7 +234,8 @@ fn admin_routes(host: &mut Host, groups_expected: usize) -> Router {
         access: host.access.clone(),
         summary: SummarySource::new(events),
     };
-    let (routes, watch) = admin.into_routes(host.kinds.clone(), host.admin_routes());
+    let (routes, watch) =
+        admin.into_routes(host.kinds.clone(), host.admin_routes(), host.reporters.clone());
     host.until_stopped(async { match watch.await {} });
     routes
 }

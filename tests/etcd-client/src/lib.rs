@@ -45,4 +45,3 @@ pub mod traffic;
 pub mod trouble;
 pub mod verify;
 pub mod watchers;
-pub mod webdriver;

@@ -13,6 +13,7 @@ use polyraft::{
     State, StateMachine, TopicSpec,
 };
 use polyraft_tests::harness::cluster::{Cluster, Shape, wait_until};
+use polyraft_tests::harness::toy_cipher::ToyCipher;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
@@ -548,5 +549,46 @@ async fn a_filled_partition_takes_writes_although_a_node_has_died_in_the_restore
         }
     });
     written.await.expect("two nodes run, and the topic's minimum is two");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_encrypted_backup_is_linked_and_checked_without_its_key_and_restored_only_with_it() {
+    let (cluster, dir) = (start(1).await, tempfile::tempdir().unwrap());
+    let (node, text) = (cluster.node(1), "a secret".repeat(300_000));
+    write(node, "jobs", text.clone()).await;
+    let take = async |key: Option<u8>| {
+        let mut options = BackupOptions::default();
+        options.encryption = key.map(|key| Arc::new(ToyCipher(key)) as _);
+        node.backup(&dir, options).await
+    };
+    // A file is linked only from a backup with the same keys.
+    let mut last = take(None).await.unwrap();
+    for (key, is_linked) in [(1, false), (1, true), (2, false)] {
+        last = take(Some(key)).await.unwrap();
+        assert_eq!(last.manifest.groups[0].is_unchanged, is_linked, "key {key}");
+    }
+    assert!(take(None).await.unwrap_err().to_string().contains("its last backup is encrypted"));
+    let file = last.dir.join(format!("{}.chunks", last.manifest.groups[0].group));
+    let mut bytes = fs::read(&file).unwrap();
+    assert!(!bytes.windows(8).any(|it| it == b"a secret"));
+
+    write(node, "jobs", "later").await;
+    let with = |key: Option<u8>| {
+        restoring(|it| {
+            (it.replace, it.decryption) = (true, key.map(|key| Arc::new(ToyCipher(key)) as _))
+        })
+    };
+    assert!(refusal(node, dir.path(), with(None)).await.contains("the private key of \"key 2\""));
+    assert!(refusal(node, dir.path(), with(Some(1))).await.contains("cannot be decrypted"));
+    assert!(read(node, "jobs").await.ends_with(b"later"), "a refused restore changes nothing");
+    node.restore(&dir, with(Some(2))).await.unwrap();
+    assert!(read(node, "jobs").await == text);
+
+    backup::verify(&dir).unwrap();
+    backup::verify_with(&dir, Arc::new(ToyCipher(2))).unwrap();
+    bytes[1 << 20] ^= 1;
+    fs::write(&file, bytes).unwrap();
+    assert!(matches!(backup::verify(&dir), Err(BackupError::Damaged { .. })));
     cluster.stop().await;
 }

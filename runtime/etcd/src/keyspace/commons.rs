@@ -25,6 +25,8 @@ const WITH_PROOFS: u32 = 4;
 pub(crate) const WITH_PACED_SWEEPS: u32 = 5;
 /// The one from which they carry counts: see `Command::counts`.
 pub(crate) const WITH_COUNTS: u32 = 12;
+/// The one from which they renew tokens: see `Command::renew_token`.
+pub(super) const WITH_RENEWALS: u32 = 15;
 
 /// What the keyspaces of one node share.
 pub(crate) struct Commons {
@@ -103,7 +105,7 @@ impl Commons {
 
     /// The cluster version. It is polled only until it reaches the last one that changes commands.
     pub fn version(&self) -> u32 {
-        if self.version.load(Relaxed) < WITH_COUNTS {
+        if self.version.load(Relaxed) < WITH_RENEWALS {
             self.version.fetch_max(self.node.cluster_version(), Relaxed);
         }
         self.version.load(Relaxed)

@@ -14,7 +14,6 @@ use tonic::{Code, Status};
 
 use super::commons::Commons;
 use super::spaces::{AMPLE, is_outdated, space_of};
-use crate::auth::tokens::proof_of;
 use crate::limits::line_room::LineRoom;
 use crate::limits::room::Room;
 use crate::limits::shares::Turn;
@@ -54,37 +53,6 @@ pub(crate) struct Caller {
 }
 
 impl KeyspaceHandle {
-    /// Checks the caller's token, and puts its proof in its place. An invalid token is refused where a user is needed.
-    pub async fn check_token(&mut self) -> Result<(), Status> {
-        let (id, proof) = (self.group.id(), proof_of(&std::mem::take(&mut self.caller.token)));
-        let is_known = proof.as_ref().is_some_and(|proof| self.commons.tokens.renew(id, proof));
-        // The end is judged here: the replica that answers has only its own clock, which may be wrong.
-        let proof = proof.filter(|proof| is_known || self.commons.now_s() < proof.end);
-        self.caller.proof = Some(proof.clone().unwrap_or_default());
-        if is_known {
-            return Ok(());
-        }
-        match self.auth_status(Access::Identified, true).await {
-            Ok(AuthStatusResponse { enabled: true, .. }) => {
-                proof.iter().for_each(|proof| self.commons.tokens.add(id, proof));
-            }
-            // This replica may be behind the entry that enables authentication.
-            Ok(_) => self.caller.proof = proof,
-            Err(status) if status.code() == Code::Unauthenticated => {
-                self.caller.proof = Some(TokenProof::default());
-            }
-            Err(status) => return Err(status),
-        }
-        Ok(())
-    }
-
-    /// A message on a stream uses the stream's token, too.
-    pub fn renew_token(&self) {
-        if let Some(proof) = &self.caller.proof {
-            self.commons.tokens.renew(self.group.id(), proof);
-        }
-    }
-
     /// Whether this node's replica knows no leader, or the node reaches none.
     pub fn is_leaderless(&self) -> bool {
         self.group.is_here() && !self.knows_leader() || self.is_cut_off()

@@ -16,5 +16,6 @@ pub(crate) mod reads;
 pub(crate) mod redirect;
 pub(crate) mod runs;
 pub(crate) mod spaces;
+mod token_check;
 pub(crate) mod validate;
 mod writes;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use polyraft::{ApplyContext, ApplyError, Response, State, StateMachine};
 use prost::Message;
 
-use super::auth::{Auth, Caller, Need};
+use super::auth::{Auth, Caller, Need, Renewals};
 use super::budget::Budget;
 use super::compaction::{
     self, SWEEP_EVENTS_PER_COMMAND, SWEEP_EVENTS_PER_SWEEP, SWEEP_EVENTS_PER_WRITE,
@@ -51,6 +51,7 @@ pub struct Keyspace {
     bytes: u64,
     vitals: Arc<Vitals>,
     auth: Auth,
+    renewals: Renewals,
     feeds: Feeds,
 }
 
@@ -76,6 +77,7 @@ impl StateMachine for Keyspace {
         self.vitals.leases.load(lease::all(state)?.into_iter());
         self.bytes = size::load(state)?;
         self.auth = Auth::load(state)?;
+        self.renewals = Renewals::load(state)?;
         self.feeds = Feeds::default();
         self.tell_vitals();
         Ok(())
@@ -154,6 +156,7 @@ impl Keyspace {
             bytes: 0,
             vitals,
             auth: Auth::default(),
+            renewals: Renewals::default(),
             feeds: Feeds::default(),
         }
     }
@@ -179,9 +182,10 @@ impl Keyspace {
         let caller = Caller { token: &command.token, proof, user: &command.certified_user };
         let checked = self.check_command(state, caller, context.time_ms, kind);
         let budget = Budget::within(command.limits);
-        let carried_out = checked.and_then(|()| match self.lacks_space(&command, kind) {
-            true => self.refuse_for_space(state),
-            false => self.carry_out(state, context.term.get(), (kind, &command), &budget, answers),
+        let carried_out = checked.and_then(|()| match kind {
+            CommandKind::RenewToken(end) => self.renew_token(state, caller, *end, context.time_ms),
+            _ if self.lacks_space(&command, kind) => self.refuse_for_space(state),
+            _ => self.carry_out(state, context.term.get(), (kind, &command), &budget, answers),
         });
         match carried_out {
             Ok(answer) => {
@@ -192,6 +196,19 @@ impl Keyspace {
             }
             Err(Refused::Failed(error)) => Err(error),
         }
+    }
+
+    /// Without authentication, nothing has checked the proof.
+    fn renew_token(
+        &mut self,
+        state: &mut dyn State,
+        caller: Caller<'_>,
+        end: u64,
+        now_ms: u64,
+    ) -> Result<AnswerKind, Refused> {
+        let proof = caller.proof.filter(|_| self.auth.is_enabled()).ok_or(Refusal::InvalidToken)?;
+        self.renewals.renew(state, &proof.digest, end, now_ms / 1_000)?;
+        Ok(AnswerKind::TokenEnd(self.renewals.end_of(&proof.digest)))
     }
 
     fn lacks_space(&self, command: &Command, kind: &CommandKind) -> bool {
@@ -429,6 +446,7 @@ impl Keyspace {
                 AnswerKind::Credentials(self.auth.credentials(&request.name)?)
             }
             QueryKind::Position(_) => self.position(),
+            QueryKind::TokenEnd(digest) => AnswerKind::TokenEnd(self.renewals.end_of(digest)),
             _ => unreachable!("the others are answered in slices"),
         })
     }

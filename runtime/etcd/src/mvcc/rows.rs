@@ -7,6 +7,7 @@
 //! 'l' lease                            a lease's length in seconds
 //! 'a' lease encoded key                a key that ends with a lease
 //! 'u' name, 'r' name, 'c'              a user, a role, whether they count
+//! 't' digest                           the end of a token that was renewed
 //! 'm', 's'                             the compacted revision, the size
 //! 'w'                                  the next event of the compacted revision whose earlier version is to be freed
 //! ```
@@ -46,6 +47,7 @@ pub(super) const LARGE_BYTES: usize = 1_900;
 
 pub(super) const USER_TAG: u8 = b'u';
 pub(super) const ROLE_TAG: u8 = b'r';
+pub(super) const TOKEN_TAG: u8 = b't';
 /// The row that says whether users are checked.
 pub(super) const AUTH_ROW: &[u8] = b"c";
 /// The row with the compacted revision.

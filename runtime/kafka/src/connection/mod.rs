@@ -50,7 +50,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(1);
 /// What the connections of one node share.
 pub struct Server {
     logs: Arc<Logs>,
-    coordinators: Arc<Coordinators>,
+    pub(crate) coordinators: Arc<Coordinators>,
     memory: RequestMemory,
     /// One permit per password that is being checked.
     sign_ins: Arc<Semaphore>,

@@ -13,11 +13,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use polyraft::{GroupHandle, LeaderGuard, ProposeError, ReadError, Response, Term};
 use prost::Message;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::yield_now;
 
 use super::commands::{Page, Question};
 use super::group::Group;
+use super::lag::Measurements;
 use super::table::Table;
 use crate::protocol::ErrorCode;
 
@@ -26,6 +27,7 @@ const OVERLOAD_PAUSE: Duration = Duration::from_millis(20);
 
 pub struct Coordinator {
     pub term: Term,
+    pub lags: watch::Sender<Measurements>,
     /// Its proposals count only in this node's term.
     partition: GroupHandle,
     /// `None` once it is closed.
@@ -91,6 +93,7 @@ impl Coordinator {
                 let table = Mutex::new(Some(table));
                 return Ok(Self {
                     term,
+                    lags: watch::Sender::default(),
                     partition,
                     table,
                     has_writes,

@@ -8,12 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use polyraft::{LeaderGuard, Role, with_causes};
+use polyraft_service::admin::console::{ConsumerGroup, Report};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::commands::Change;
 use super::coordinator::{Coordinator, Failure};
+use super::group::Phase;
 use super::limits::{NAME_BYTES_MAX, PARTITIONS, ROOM_BYTES_MIN};
 use super::{gauges, lag, sweep};
 use crate::cluster::Cluster;
@@ -62,6 +64,24 @@ impl Coordinators {
                 (0..PARTITIONS).map(follow).collect::<JoinSet<_>>().join_all().await;
             }
             let _ = timeout(TOPIC_POLL, self.is_wanted.notified()).await;
+        }
+    }
+
+    /// Adds the groups that this node coordinates to its report for the console.
+    pub fn report(&self, report: &mut Report) {
+        for coordinator in self.loaded.iter().filter_map(|loaded| loaded.borrow().clone()) {
+            let lags = coordinator.lags.borrow();
+            // One that has just been closed has no groups.
+            let _ = coordinator.visit(|table| {
+                for (id, group) in table.groups() {
+                    let mut row = ConsumerGroup::default();
+                    row.name = id.to_string();
+                    row.members = group.member_count();
+                    row.is_rebalancing = !matches!(group.phase(), Phase::Empty | Phase::Stable);
+                    row.lag = lags.get(id).map(|it| it.lag.clone());
+                    report.add_consumer_group(row);
+                }
+            });
         }
     }
 

@@ -142,6 +142,10 @@ impl Group {
         self.phase
     }
 
+    pub fn member_count(&self) -> usize {
+        self.members.len()
+    }
+
     pub fn protocol_type(&self) -> &str {
         &self.protocol_type
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use polyraft::TopicId;
+use polyraft_service::admin::console;
 use tokio::time::{Instant, sleep};
 
 use super::commands::{PartitionOffset, Question};
@@ -23,13 +24,31 @@ const INTERVAL: Duration = Duration::from_secs(15);
 const ROUND_READS_MAX: usize = 512;
 /// No read begins later than this in either half of a round.
 const ROUND_MAX: Duration = Duration::from_secs(5);
-/// A partition that takes longer to answer counts as 0.
+/// A partition that takes longer to answer counts as 0, and makes the lag partial.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
+
+/// A group with fewer records to read is not lagging.
+const LAGGING_RECORDS: u64 = 1_000;
+/// A group without members is lagging for this long after its lag has grown.
+const GROWTH_COUNTS_FOR: Duration = Duration::from_secs(600);
+
+/// The last measurement of each group.
+pub type Measurements = BTreeMap<Arc<str>, Measurement>;
+
+/// One group's.
+#[derive(Debug, Clone)]
+pub struct Measurement {
+    pub lag: console::Lag,
+    has_members: bool,
+    /// The sum of its offsets.
+    position: u64,
+    grew_at: Option<Instant>,
+}
 
 /// The lags of one coordinator's groups.
 #[derive(Default)]
 pub struct Lags {
-    by_group: BTreeMap<Arc<str>, Lag>,
+    by_group: Measurements,
     with_members: Pass,
     without_members: Pass,
 }
@@ -43,6 +62,7 @@ struct Pass {
 }
 
 /// A group that is being measured.
+#[derive(Default)]
 struct Tally {
     group: Arc<str>,
     /// Offsets of other topics are left over. `None` counts all.
@@ -50,15 +70,18 @@ struct Tally {
     offsets: Vec<PartitionOffset>,
     /// The cursor of the next page, if there is one.
     next_page: Option<Option<Bytes>>,
-    records: u64,
+    by_topic: BTreeMap<String, u64>,
+    position: u64,
+    is_partial: bool,
 }
 
-/// Keeps the gauge current until the coordinator is closed.
+/// Keeps the gauges and the console current until the coordinator is closed.
 pub async fn run(coordinator: &Coordinator, cluster: &Cluster) -> Result<(), Failure> {
     let (mut lags, share) = (Lags::default(), LagShare::new());
     loop {
         sleep(INTERVAL).await;
         share.set(lags.round(coordinator, cluster).await?);
+        coordinator.lags.send_replace(lags.by_group.clone());
     }
 }
 
@@ -80,32 +103,59 @@ impl Lags {
                     pass.waiting.extend(groups.map(|(id, _)| id.clone()));
                 })?;
             }
-            let measured = pass.advance(coordinator, cluster).await?;
-            let lags = measured.into_iter().map(|(id, records)| (id, Lag { records, has_members }));
-            self.by_group.extend(lags);
+            for tally in pass.advance(coordinator, cluster).await? {
+                let measurement =
+                    Measurement::of(&tally, has_members, self.by_group.get(&tally.group));
+                self.by_group.insert(tally.group, measurement);
+            }
         }
         coordinator.visit(|table| {
             self.by_group.retain(|id, lag| {
                 table.group(id).inspect(|group| lag.has_members = is_active(group)).is_some()
             });
         })?;
-        Ok(self.by_group.clone())
+        let lag = |it: &Measurement| Lag { records: it.lag.records, has_members: it.has_members };
+        Ok(self.by_group.iter().map(|(id, it)| (id.clone(), lag(it))).collect())
+    }
+}
+
+impl Measurement {
+    /// A group with members is lagging if it has yet to commit records that were there at the measurement `before`. So a
+    /// fast one is not, however many records lie between two of its commits.
+    fn of(tally: &Tally, has_members: bool, before: Option<&Self>) -> Self {
+        let records = tally.by_topic.values().copied().fold(0, u64::saturating_add);
+        let has_grown = before.is_some_and(|it| !it.lag.is_partial && records > it.lag.records);
+        let grew_at = has_grown.then(Instant::now).or(before.and_then(|it| it.grew_at));
+        let is_behind = match has_members {
+            true => {
+                before.is_some_and(|it| tally.position.saturating_sub(it.position) < it.lag.records)
+            }
+            false => grew_at.is_some_and(|at| at.elapsed() < GROWTH_COUNTS_FOR),
+        };
+        let largest = tally.by_topic.iter().max_by_key(|(_, records)| **records);
+        let mut lag = console::Lag::default();
+        lag.records = records;
+        lag.is_partial = tally.is_partial;
+        lag.is_lagging = is_behind && records >= LAGGING_RECORDS;
+        lag.topic = largest.map(|(topic, _)| topic.clone()).unwrap_or_default();
+        lag.other_topics = tally.by_topic.len().saturating_sub(1);
+        Self { lag, has_members, position: tally.position, grew_at }
     }
 }
 
 impl Pass {
-    /// Returns the groups that it has finished, with their lags.
+    /// Returns the groups that it has finished.
     async fn advance(
         &mut self,
         coordinator: &Coordinator,
         cluster: &Cluster,
-    ) -> Result<Vec<(Arc<str>, u64)>, Failure> {
+    ) -> Result<Vec<Tally>, Failure> {
         let (end, mut measured) = (Instant::now() + ROUND_MAX, Vec::new());
         for _ in (0..ROUND_READS_MAX).take_while(|_| Instant::now() < end) {
             let Some(mut tally) = self.next_tally(coordinator)? else { break };
             tally.advance(coordinator, cluster).await;
             if tally.offsets.is_empty() && tally.next_page.is_none() {
-                measured.push((tally.group, tally.records));
+                measured.push(tally);
             } else {
                 self.current = Some(tally);
             }
@@ -123,13 +173,7 @@ impl Pass {
             Some(group) => group.subscribed_topics(),
             None => Some(BTreeSet::new()),
         })?;
-        Ok(Some(Tally {
-            group,
-            subscribed,
-            offsets: Vec::new(),
-            next_page: Some(None),
-            records: 0,
-        }))
+        Ok(Some(Tally { group, subscribed, next_page: Some(None), ..Tally::default() }))
     }
 }
 
@@ -137,25 +181,58 @@ impl Tally {
     /// Makes one read.
     async fn advance(&mut self, coordinator: &Coordinator, cluster: &Cluster) {
         if let Some(committed) = self.offsets.pop() {
-            let records = self.lag_of(committed, cluster).await.unwrap_or(0);
-            self.records = self.records.saturating_add(records);
+            self.add(committed, cluster).await;
         } else if let Some(after) = self.next_page.take() {
             let query = Question::AllOffsets(()).of(&self.group, after);
-            let page = coordinator.read_stale(query).await.unwrap_or_default();
+            let page = coordinator.read_stale(query).await;
+            self.is_partial |= page.is_err();
+            let page = page.unwrap_or_default();
             (self.offsets, self.next_page) = (page.offsets, page.last.map(Some));
         }
     }
 
-    async fn lag_of(&self, committed: PartitionOffset, cluster: &Cluster) -> Option<u64> {
-        let offset = Some(committed.offset.offset).filter(|offset| *offset >= 0)?;
-        let registry = cluster.node.metadata();
-        let topic = registry.topic_by_id(TopicId::new(committed.partition.topic()))?;
-        if self.subscribed.as_ref().is_some_and(|topics| !topics.contains(topic.name())) {
-            return None;
-        }
-        let group = cluster.node.partition(topic, committed.partition.index)?;
-        let records =
-            Partition::new(group.with_deadline(ANSWER_MAX)).stale_count(offset).await.ok()?;
-        u64::try_from(records).ok()
+    async fn add(&mut self, committed: PartitionOffset, cluster: &Cluster) {
+        let (registry, offset) = (cluster.node.metadata(), committed.offset.offset);
+        let topic = registry.topic_by_id(TopicId::new(committed.partition.topic()));
+        let is_read = |topic: &&polyraft::Topic| {
+            offset >= 0
+                && self.subscribed.as_ref().is_none_or(|topics| topics.contains(topic.name()))
+        };
+        let Some(topic) = topic.filter(is_read) else { return };
+        let records = async {
+            let group = cluster.node.partition(topic, committed.partition.index)?;
+            Partition::new(group.with_deadline(ANSWER_MAX)).stale_count(offset).await.ok()
+        };
+        let records = records.await;
+        self.is_partial |= records.is_none();
+        self.position = self.position.saturating_add(offset as u64);
+        let sum = self.by_topic.entry(topic.name().to_owned()).or_default();
+        *sum = sum.saturating_add(records.and_then(|it| it.try_into().ok()).unwrap_or(0));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Whether a group is lagging after each of some measurements of its position and its lag.
+    fn verdicts(has_members: bool, samples: &[(u64, u64)]) -> Vec<bool> {
+        let mut last = None;
+        let verdict = |&(position, records): &(u64, u64)| {
+            let tally =
+                Tally { position, by_topic: [("t".into(), records)].into(), ..Tally::default() };
+            let measurement = Measurement::of(&tally, has_members, last.as_ref());
+            last.insert(measurement).lag.is_lagging
+        };
+        samples.iter().map(verdict).collect()
+    }
+
+    #[tokio::test]
+    async fn a_group_lags_if_it_is_slow_or_has_died_and_not_if_it_is_fast_or_abandoned() {
+        let fast = [(0, 50_000), (900_000, 70_000), (1_800_000, 90_000)];
+        assert_eq!(verdicts(true, &fast), [false; 3]);
+        assert_eq!(verdicts(true, &[(0, 5_000), (100, 4_900), (5_000, 0)]), [false, true, false]);
+        assert_eq!(verdicts(false, &[(0, 5_000), (0, 5_000)]), [false, false]);
+        assert_eq!(verdicts(false, &[(0, 0), (0, 5_000), (0, 5_000)]), [false, true, true]);
     }
 }

@@ -13,6 +13,7 @@ use std::fs::{self, DirBuilder, File};
 use std::io::Write;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -23,7 +24,7 @@ use rustix::fs::FlockOperation::{NonBlockingLockExclusive, Unlock};
 use super::files::{self, REGISTRY_FILE, failed, sync};
 use super::group_files::{chunks_path, part_path};
 use super::transfer::WITHOUT_REGISTRY;
-use super::{Backup, BackupError, Manifest, SavedGroup, manifest};
+use super::{Backup, BackupError, Encrypt, Manifest, SavedGroup, manifest};
 
 const UNFINISHED: &str = "unfinished";
 const PROGRESS_FILE: &str = "progress";
@@ -92,6 +93,7 @@ pub(super) struct Unfinished {
     pub resumed: BTreeMap<u64, SavedGroup>,
     /// Each group's newest file in the latest backups, and its folder.
     pub earlier: BTreeMap<u64, (PathBuf, SavedGroup)>,
+    pub encryption: Option<Arc<dyn Encrypt>>,
     progress: File,
     lock: File,
 }
@@ -109,6 +111,7 @@ impl Unfinished {
         above: &Path,
         (cluster, registry): (&str, Option<&Registry>),
         now_ms: u64,
+        encryption: Option<Arc<dyn Encrypt>>,
     ) -> Result<Self, BackupError> {
         let mut folders = DirBuilder::new();
         folders.recursive(true).mode(0o700).create(above).map_err(failed(above))?;
@@ -120,6 +123,10 @@ impl Unfinished {
         }
         let earlier = earlier(above, cluster)?;
         check_continued(above, registry)?;
+        if encryption.is_none() && earlier.values().any(|(_, it)| it.is_encrypted()) {
+            let why = "its last backup is encrypted, and this one would not be: give a public key, or name another folder";
+            return Err(unfit(above, why));
+        }
         let path = above.join("lock");
         let lock = File::options().create(true).append(true).open(&path).map_err(failed(&path))?;
         let mut pauses = 0..LOCK_PAUSES_MAX;
@@ -137,7 +144,7 @@ impl Unfinished {
             resumed(&dir, cluster, now_ms).unwrap_or((now_ms, BTreeMap::new()));
         folders.create(&dir).map_err(failed(&dir))?;
         let progress = files::create(&dir.join(PROGRESS_FILE))?;
-        let this = Self { above: above.into(), dir, resumed, earlier, progress, lock };
+        let this = Self { above: above.into(), dir, resumed, earlier, encryption, progress, lock };
         this.note(&(cluster, began_ms))?;
         this.resumed.values().try_for_each(|group| this.note(group))?;
         Ok(this)

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use super::encryption::fingerprint;
 use super::files::{self, blocking};
 use super::folder::Unfinished;
 use super::group_files::{self, Writer, chunks_path, part_path};
@@ -43,11 +44,14 @@ impl GroupCopy {
     ) -> Result<Self, BackupError> {
         let resumed = folder.resumed.get(&group.group).map(|it| (&folder.dir, it));
         let finished = folder.earlier.get(&group.group).map(|(dir, it)| (dir, it));
+        let encrypted_to = folder.encryption.as_deref().map(fingerprint);
         let fits = |(_, it): &(_, &SavedGroup)| {
-            it.name == group.name && (has_parts || it.files.is_empty())
+            it.name == group.name
+                && it.encrypted_to == encrypted_to
+                && (has_parts || it.files.is_empty())
         };
         let earlier = resumed.or(finished).filter(fits);
-        let mut saved = group;
+        let mut saved = SavedGroup { encrypted_to, ..group };
         if let Some((dir, earlier)) = earlier {
             let is_unchanged = resumed.is_none() || earlier.is_unchanged;
             saved = SavedGroup { title: saved.title, is_unchanged, ..earlier.clone() };
@@ -56,7 +60,7 @@ impl GroupCopy {
             }
             for part in Vec::from_iter(saved.parts()) {
                 let [from, to] = [dir, &folder.dir].map(|dir| part_path(dir, saved.group, &part));
-                match group_files::check_part(dir, saved.group, part) {
+                match group_files::check_part(dir, &saved, part, &None) {
                     Ok(()) => files::link(&from, &to)?,
                     Err(error) => {
                         tracing::warn!(%error, "a file of an earlier backup is copied again");
@@ -69,7 +73,7 @@ impl GroupCopy {
             }
         }
         Ok(Self {
-            writer: Writer::new(folder.dir.clone(), saved, has_parts),
+            writer: Writer::new(folder.dir.clone(), saved, has_parts, folder.encryption.clone()),
             earlier: earlier.map(|(dir, _)| dir.clone()),
             source: None,
             avoided: Vec::new(),
@@ -150,7 +154,7 @@ impl GroupCopy {
         let (Some(dir), saved) = (self.earlier.take(), &mut self.writer.saved) else {
             return Ok(());
         };
-        if let Err(error) = group_files::check_rows(&dir, saved) {
+        if let Err(error) = group_files::check_rows(&dir, saved, &None) {
             tracing::warn!(%error, "a file of an earlier backup is copied again");
             saved.index = 0;
             return Ok(());

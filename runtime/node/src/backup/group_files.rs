@@ -5,14 +5,15 @@
 //! GROUP.FILE.START.part    bytes of a state file. The next backup links them, and adds a part with what is new
 //! ```
 //!
-//! Format 1 has no parts: its chunks hold the state files too.
+//! Format 1 has no parts: its chunks hold the state files too. In format 3 both kinds of files are [encrypted](super::encryption).
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::{Read, Write};
+use std::io::Write;
 use std::ops::RangeBounds;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use polyraft_core::crc;
@@ -21,6 +22,7 @@ use polyraft_core::maintenance::frames::{self, Decoder};
 use polyraft_core::ports::files::{BLOCK_BYTES, FileEnd, file_of, piece_key, piece_of};
 use polyraft_core::ports::{Chunk, Cut};
 
+use super::encryption::{self, Encrypt, Frame, Key, read_exact};
 use super::files::{self, SYNC_BYTES, damaged, failed};
 use super::manifest::Part;
 use super::{BackupError, SavedGroup};
@@ -42,6 +44,7 @@ pub(super) struct Writer {
     /// The content of the files. Its index is 0 while they show no one entry.
     pub saved: SavedGroup,
     has_parts: bool,
+    encryption: Option<Arc<dyn Encrypt>>,
     /// The parts that it has created. Others may be links, and never grow.
     own: BTreeSet<PathBuf>,
     unsynced: BTreeSet<PathBuf>,
@@ -50,9 +53,14 @@ pub(super) struct Writer {
 
 impl Writer {
     /// Goes on with the files in `dir` that `saved` describes. Without `has_parts` it writes format 1.
-    pub fn new(dir: PathBuf, saved: SavedGroup, has_parts: bool) -> Self {
+    pub fn new(
+        dir: PathBuf,
+        saved: SavedGroup,
+        has_parts: bool,
+        encryption: Option<Arc<dyn Encrypt>>,
+    ) -> Self {
         let (own, unsynced) = Default::default();
-        Self { dir, saved, has_parts, own, unsynced, unsynced_bytes: 0 }
+        Self { dir, saved, has_parts, encryption, own, unsynced, unsynced_bytes: 0 }
     }
 
     /// Drops the rows so far, and keeps the parts.
@@ -79,6 +87,7 @@ impl Writer {
             return Ok(());
         }
         let frame = frames::encode(chunk);
+        let frame = self.stored(&frame)?;
         self.saved.bytes += frame.len() as u64;
         self.saved.crc32c = crc::append(self.saved.crc32c, &frame);
         self.append(chunks_path(&self.dir, self.saved.group), &frame)
@@ -104,7 +113,12 @@ impl Writer {
             self.own.insert(path.clone());
         }
         ends.push((end.stored, end.crc));
-        self.append(path, piece)
+        self.append(path, &self.stored(piece)?)
+    }
+
+    fn stored<'a>(&self, plain: &'a [u8]) -> Result<Cow<'a, [u8]>, BackupError> {
+        let Some(encryption) = &self.encryption else { return Ok(plain.into()) };
+        encryption::frames(&**encryption, plain).map(Cow::from).map_err(failed(&self.dir))
     }
 
     /// Opens the file each time: thousands of groups wait for their next pass.
@@ -128,6 +142,7 @@ struct Rows {
     path: PathBuf,
     file: File,
     saved: SavedGroup,
+    key: Key,
     decoder: Decoder,
     left: u64,
     crc: u32,
@@ -135,7 +150,7 @@ struct Rows {
 }
 
 impl Rows {
-    fn open(dir: &Path, saved: &SavedGroup) -> Result<Self, BackupError> {
+    fn open(dir: &Path, saved: &SavedGroup, key: &Key) -> Result<Self, BackupError> {
         let path = chunks_path(dir, saved.group);
         let file = files::open(&path)?;
         let left = file.metadata().map_err(failed(&path))?.len();
@@ -147,6 +162,7 @@ impl Rows {
             path,
             file,
             saved: saved.clone(),
+            key: key.clone(),
             decoder: Decoder::default(),
             left,
             crc: 0,
@@ -156,9 +172,9 @@ impl Rows {
 
     /// The next one, without its cut.
     fn next(&mut self) -> Result<Option<Chunk>, BackupError> {
-        let (path, SavedGroup { title, index, term, crc32c, .. }) = (&self.path, &self.saved);
         loop {
-            let broken = |error| damaged(path, format!("a chunk of {title:?}: {error}"));
+            let broken =
+                |error| damaged(&self.path, format!("a chunk of {:?}: {error}", self.saved.title));
             if let Some(mut chunk) = self.decoder.take().map_err(broken)? {
                 self.cut = chunk.cut.take();
                 return Ok(Some(chunk));
@@ -166,41 +182,67 @@ impl Rows {
             if self.left == 0 {
                 break;
             }
-            let mut part = vec![0; self.left.min(PART_BYTES_MAX as u64) as usize];
-            self.file.read_exact(&mut part).map_err(failed(path))?;
-            self.left -= part.len() as u64;
-            self.crc = crc::append(self.crc, &part);
-            if self.left == 0 && self.crc != *crc32c {
-                return Err(damaged(
-                    path,
-                    format!("the data of {title:?} does not match its checksum"),
-                ));
-            }
+            let part = self.read()?;
             self.decoder.push(&part);
         }
+        let SavedGroup { index, term, .. } = self.saved;
         let entry = self.cut.as_ref().map(|cut| (cut.applied.get(), cut.term.get()));
-        match self.decoder.is_empty() && entry == Some((*index, *term)) {
+        match self.decoder.is_empty() && entry == Some((index, term)) {
             true => Ok(None),
-            false => Err(damaged(path, format!("it does not end with entry {index}"))),
+            false => Err(damaged(&self.path, format!("it does not end with entry {index}"))),
         }
+    }
+
+    /// Some more of the file's plain bytes; none if it is encrypted and there is no key.
+    fn read(&mut self) -> Result<Vec<u8>, BackupError> {
+        if !self.saved.is_encrypted() {
+            let mut part = vec![0; self.left.min(PART_BYTES_MAX as u64) as usize];
+            read_exact(&mut self.file, &self.path, &mut part)?;
+            return self.count(&part).map(|()| part);
+        }
+        let frame = Frame::read(&mut self.file, &self.path)?;
+        self.count(&frame.0)?;
+        self.key.as_ref().map_or(Ok(Vec::new()), |key| frame.decrypt(&**key, &self.path))
+    }
+
+    fn count(&mut self, stored: &[u8]) -> Result<(), BackupError> {
+        self.left = self.left.saturating_sub(stored.len() as u64);
+        self.crc = crc::append(self.crc, stored);
+        if self.left == 0 && self.crc != self.saved.crc32c {
+            let what = format!("the data of {:?} does not match its checksum", self.saved.title);
+            return Err(damaged(&self.path, what));
+        }
+        Ok(())
     }
 }
 
-/// A part's bytes, as chunks. Its file may be longer, after an interrupted backup.
-fn pieces(path: PathBuf, part: Part) -> impl Iterator<Item = Result<Chunk, BackupError>> {
-    let mut reached = part.start;
+/// A part's bytes, as chunks. Its file may be longer, after an interrupted backup. It has a `key` only if it is encrypted.
+fn pieces(path: PathBuf, part: Part, key: Key) -> impl Iterator<Item = Result<Chunk, BackupError>> {
+    let (mut reached, mut file, mut decrypted) = (part.start, None, Vec::new());
     let mut read = move || {
         let from = reached.stored;
         if from >= part.end.stored {
             return Ok(None);
         }
-        let upto = part.end.stored.min((from + 1).next_multiple_of(PIECE_BYTES));
-        let mut piece = vec![0; (upto - from) as usize];
-        let read = files::open(&path)?.read_exact_at(&mut piece, from - part.start.stored);
-        read.map_err(|error| match error.kind() {
-            std::io::ErrorKind::UnexpectedEof => damaged(&path, "it is too short"),
-            _ => failed(&path)(error),
-        })?;
+        let file = match &mut file {
+            Some(file) => file,
+            None => file.insert(files::open(&path)?),
+        };
+        let length =
+            (part.end.stored.min((from + 1).next_multiple_of(PIECE_BYTES)) - from) as usize;
+        let piece = match &key {
+            Some(key) => {
+                while decrypted.len() < length {
+                    decrypted.extend(Frame::read(file, &path)?.decrypt(&**key, &path)?);
+                }
+                let rest = decrypted.split_off(length);
+                std::mem::replace(&mut decrypted, rest)
+            }
+            None => {
+                let mut piece = vec![0; length];
+                read_exact(file, &path, &mut piece).map(|()| piece)?
+            }
+        };
         let next =
             reached.after(&piece).filter(|it| it.stored < part.end.stored || *it == part.end);
         reached = next.ok_or_else(|| damaged(&path, "it does not match its checksums"))?;
@@ -214,14 +256,18 @@ fn pieces(path: PathBuf, part: Part) -> impl Iterator<Item = Result<Chunk, Backu
 pub(super) fn snapshot(
     dir: PathBuf,
     saved: SavedGroup,
+    key: Key,
 ) -> impl Iterator<Item = Result<Chunk, BackupError>> {
+    assert!(key.is_some() || !saved.is_encrypted(), "{:?} needs a key", saved.title);
+    let of_parts = key.clone().filter(|_| saved.is_encrypted());
     let parts = Vec::from_iter(saved.parts().map(|it| (part_path(&dir, saved.group, &it), it)));
-    let mut pieces = parts.into_iter().flat_map(|(path, part)| pieces(path, part));
+    let mut pieces =
+        parts.into_iter().flat_map(move |(path, part)| pieces(path, part, of_parts.clone()));
     let (mut rows, mut has_rows) = (None, true);
     let mut next = move || {
         let rows = match &mut rows {
             Some(rows) => rows,
-            None => rows.insert(Rows::open(&dir, &saved)?),
+            None => rows.insert(Rows::open(&dir, &saved, &key)?),
         };
         if has_rows && let Some(chunk) = rows.next()? {
             return Ok(Some(chunk));
@@ -235,8 +281,15 @@ pub(super) fn snapshot(
 }
 
 /// Checks a group's chunks, and that their rows name exactly its parts.
-pub(super) fn check_rows(dir: &Path, saved: &SavedGroup) -> Result<(), BackupError> {
-    let (mut rows, mut ends, mut has_pieces) = (Rows::open(dir, saved)?, BTreeMap::new(), false);
+pub(super) fn check_rows(dir: &Path, saved: &SavedGroup, key: &Key) -> Result<(), BackupError> {
+    let (mut rows, mut ends, mut has_pieces) =
+        (Rows::open(dir, saved, key)?, BTreeMap::new(), false);
+    if saved.is_encrypted() && key.is_none() {
+        while rows.left > 0 {
+            rows.read()?;
+        }
+        return Ok(());
+    }
     while let Some(chunk) = rows.next()? {
         if let Some(range) = &chunk.range {
             ends.retain(|key: &Vec<u8>, _| {
@@ -256,12 +309,26 @@ pub(super) fn check_rows(dir: &Path, saved: &SavedGroup) -> Result<(), BackupErr
     }
 }
 
-pub(super) fn check_part(dir: &Path, group: u64, part: Part) -> Result<(), BackupError> {
-    pieces(part_path(dir, group, &part), part).try_for_each(|piece| piece.map(drop))
+pub(super) fn check_part(
+    dir: &Path,
+    saved: &SavedGroup,
+    part: Part,
+    key: &Key,
+) -> Result<(), BackupError> {
+    let path = part_path(dir, saved.group, &part);
+    if !saved.is_encrypted() || key.is_some() {
+        let key = key.clone().filter(|_| saved.is_encrypted());
+        return pieces(path, part, key).try_for_each(|piece| piece.map(drop));
+    }
+    let (mut file, mut reached) = (files::open(&path)?, part.start.stored);
+    while reached < part.end.stored {
+        reached += Frame::read(&mut file, &path)?.plain_bytes();
+    }
+    Ok(())
 }
 
 /// Checks all files of a group.
-pub(super) fn check(dir: &Path, saved: &SavedGroup) -> Result<(), BackupError> {
-    check_rows(dir, saved)?;
-    saved.parts().try_for_each(|part| check_part(dir, saved.group, part))
+pub(super) fn check(dir: &Path, saved: &SavedGroup, key: &Key) -> Result<(), BackupError> {
+    check_rows(dir, saved, key)?;
+    saved.parts().try_for_each(|part| check_part(dir, saved, part, key))
 }

@@ -16,7 +16,7 @@ pub(super) const FILE: &str = "manifest.json";
 /// Stands for the registry among the groups that a backup lacks.
 pub(crate) const REGISTRY_TITLE: &str = "(registry)";
 /// Raised when an earlier build would misread a backup.
-const FORMAT: u64 = 2;
+const FORMAT: u64 = 3;
 /// More than a million groups take.
 const BYTES_MAX: u64 = 512 << 20;
 
@@ -43,6 +43,9 @@ pub struct Manifest {
     /// The moment of the groups that are [at it](SavedGroup::is_at_moment); `None` if none is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moment_ms: Option<u64>,
+    /// The public keys to which its groups are encrypted; empty if they are not.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub recipients: Vec<String>,
 }
 
 /// One group of a backup. Its file is named by its id: `ID.chunks`.
@@ -75,6 +78,9 @@ pub struct SavedGroup {
     /// For each state file, its length and its checksum at the end of each part.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) files: BTreeMap<u64, Vec<(u64, u32)>>,
+    /// The fingerprint of the recipients, if its files are encrypted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) encrypted_to: Option<u32>,
 }
 
 /// Bytes of a state file that a backup keeps in one file.
@@ -99,6 +105,10 @@ impl SavedGroup {
     /// The length of its file, and of the parts of its state files.
     pub fn total_bytes(&self) -> u64 {
         self.file_ends().map(|(_, end)| end.stored).fold(self.bytes, u64::saturating_add)
+    }
+
+    pub(super) fn is_encrypted(&self) -> bool {
+        self.encrypted_to.is_some()
     }
 
     pub(super) fn parts(&self) -> impl Iterator<Item = Part> {
@@ -193,7 +203,11 @@ impl Manifest {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let format = if self.cluster_version >= WITH_MOMENTS { FORMAT } else { 1 };
+        let format = match self.recipients.is_empty() {
+            false => FORMAT,
+            true if self.cluster_version >= WITH_MOMENTS => 2,
+            true => 1,
+        };
         let sealed =
             Sealed { polyraft_backup: format, crc32c: self.crc32c(), backup: self.clone() };
         (serde_json::to_string_pretty(&sealed).expect("it is plain data") + "\n").into_bytes()

@@ -48,6 +48,13 @@ pub async fn restore(
         Ok((files::read_registry(&backup)?, backup))
     });
     let (registry, backup) = found.await?;
+    if options.decryption.is_none() && backup.manifest.groups.iter().any(SavedGroup::is_encrypted) {
+        let why = format!(
+            "it is encrypted, and needs the private key of {}",
+            listed(&backup.manifest.recipients)
+        );
+        return Err(BackupError::Unfit { dir: backup.dir, why });
+    }
     let (catalogue, present) = transfer::catalogue(cluster).await?;
     let left_out = history::left_out_partitions(&backup.manifest, &registry);
     let groups = select(&backup, &left_out, &catalogue.cluster, &options)?;
@@ -64,9 +71,9 @@ pub async fn restore(
     }
     let meter = Meter::new("verifying", groups.len(), u64::MAX, &options.progress);
     let checks = each(groups.clone(), AT_ONCE, |group| {
-        let (dir, meter) = (backup.dir.clone(), meter.clone());
+        let (dir, meter, key) = (backup.dir.clone(), meter.clone(), options.decryption.clone());
         blocking(move || {
-            group_files::check(&dir, &group).map(|()| meter.add(1, group.total_bytes()))
+            group_files::check(&dir, &group, &key).map(|()| meter.add(1, group.total_bytes()))
         })
     });
     checks.await?;
@@ -87,7 +94,11 @@ pub async fn restore(
                 || is_topic_named(&group, &options)),
         restoration: Arc::new(restoration),
         bytes: group.total_bytes(),
-        chunks: Box::new(group_files::snapshot(backup.dir.clone(), group)),
+        chunks: Box::new(group_files::snapshot(
+            backup.dir.clone(),
+            group,
+            options.decryption.clone(),
+        )),
     };
     let jobs = groups.into_iter().zip(restorations).map(job).collect();
     let filled = fill(cluster, jobs, &options).await?;

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use polyraft_actors::control::maintenance::retried;
-use polyraft_core::cluster::cluster_version::{NEWEST, WITH_MOMENTS};
+use polyraft_core::cluster::cluster_version::{NEWEST, WITH_ENCRYPTED_BACKUPS, WITH_MOMENTS};
 use polyraft_core::cluster::registry::{Registry, codec};
 use polyraft_core::ids::GroupId;
 use tokio::time::{Instant, sleep};
@@ -62,7 +62,7 @@ pub async fn take(
     dir: &Path,
     options: BackupOptions,
 ) -> Result<Backup, BackupError> {
-    let BackupOptions { groups: asked, bytes_per_second, keep, progress } = options;
+    let BackupOptions { groups: asked, bytes_per_second, keep, progress, encryption } = options;
     if bytes_per_second < RATE_MIN {
         return Err(BackupError::Options(format!(
             "a rate of {bytes_per_second} bytes per second is too low: the least is 1MiB"
@@ -70,10 +70,17 @@ pub async fn take(
     }
     let began_ms = cluster.now_ms();
     let (catalogue, registry) = transfer::catalogue_so_far(cluster).await?;
+    if encryption.is_some() && catalogue.cluster_version < WITH_ENCRYPTED_BACKUPS {
+        return Err(BackupError::Options(format!(
+            "an encrypted backup needs cluster version {WITH_ENCRYPTED_BACKUPS}, as earlier releases cannot restore it; the cluster has {}",
+            catalogue.cluster_version
+        )));
+    }
     let meter = Meter::new("copying", catalogue.select(&asked)?.len(), bytes_per_second, &progress);
     let (above, name) = (dir.to_owned(), catalogue.cluster.clone());
     let known = (!catalogue.lacks_registry()).then(|| decoded(&registry));
-    let opened = blocking(move || Unfinished::open(&above, (&name, known.as_ref()), began_ms));
+    let opened =
+        blocking(move || Unfinished::open(&above, (&name, known.as_ref()), began_ms, encryption));
     let folder = Arc::new(opened.await?);
     let number = catalogue.number.filter(|_| catalogue.cluster_version >= WITH_MOMENTS);
     let run = Run { cluster: cluster.clone(), folder: folder.clone(), meter, number };
@@ -289,6 +296,7 @@ impl<C: Cluster> Taking<C> {
             is_of_all_groups: self.asked.is_empty(),
             registry_crc32c: 0,
             moment_ms: groups.iter().any(|it| it.is_at_moment).then_some(self.moment.time_ms),
+            recipients: self.run.folder.encryption.iter().flat_map(|it| it.recipients()).collect(),
             groups,
             missing: self.missing.values().cloned().chain(lost).collect(),
         }

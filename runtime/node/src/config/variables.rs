@@ -16,8 +16,12 @@ use crate::config::error::{ConfigError, Findings};
 /// Environment variables that begin with this are configuration.
 const PREFIX: &str = "POLYRAFT_";
 /// These are for the operator's commands, which may run in the same shell.
-const OF_COMMANDS: [&str; 3] =
-    ["POLYRAFT_ADMIN", "POLYRAFT_ADMIN_CA_FILE", "POLYRAFT_ADMIN_TOKEN_FILE"];
+const OF_COMMANDS: [&str; 4] = [
+    "POLYRAFT_ADMIN",
+    "POLYRAFT_ADMIN_CA_FILE",
+    "POLYRAFT_ADMIN_TOKEN_FILE",
+    "POLYRAFT_ENCRYPT_TO",
+];
 /// Separates tables from keys in a variable's name.
 const SEPARATOR: &str = "__";
 

@@ -3,6 +3,6 @@
 pub(crate) mod calls;
 mod groups;
 pub(crate) mod observer;
-mod process;
+pub(crate) mod process;
 mod replication;
 pub(crate) mod surveyor;

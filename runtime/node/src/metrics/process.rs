@@ -18,7 +18,7 @@ use rustix::time::{ClockId, clock_gettime};
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct ProcessMetrics {
     cpu_seconds: u64,
-    resident_bytes: u64,
+    pub resident_bytes: u64,
     threads: u64,
     started_at: f64,
     open_fds: u64,

@@ -6,7 +6,7 @@
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, IsTerminal};
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -22,12 +22,14 @@ use polyraft_service::process::output::{complain, say};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 
-use super::client::admin_args::{NoCredentials, without_scheme};
+use super::client::admin_args::{NoCredentials, admin_address, without_scheme};
 use super::error::CommandError;
 use super::error::chaos::ChaosCommandError;
 use crate::access_token::{printable, read_word};
+use crate::admin_client::HTTPS;
 use crate::chaos::chaos_report::ChaosReport;
 use crate::chaos::injection::EarlierFaults;
+use crate::chaos::nodes::use_https;
 use crate::chaos::page::page;
 use crate::chaos::run::{Attachment, ChaosPlan, run as run_plan};
 use crate::chaos::scenario::Scenario;
@@ -60,9 +62,9 @@ struct RunArgs {
     /// Repeats the choice of victims, keys and calls.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// A node of a running cluster, by its admin interface and its port for clients; once per node.
+    /// A node of a running cluster, by its admin interface and its port for clients; once per node. ADMIN may be `https://HOST:PORT`.
     #[arg(long, value_name = "ADMIN=CLIENT", value_parser = NoCredentials(addresses))]
-    attach: Vec<(SocketAddr, SocketAddr)>,
+    attach: Vec<Attached>,
     /// The file with the token that the running cluster's nodes require.
     #[arg(long, value_name = "FILE", requires = "attach")]
     token_file: Option<PathBuf>,
@@ -78,11 +80,25 @@ struct RunArgs {
     workload: Vec<OsString>,
 }
 
-fn addresses(text: &str) -> Result<(SocketAddr, SocketAddr), String> {
+/// A node of a running cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Attached {
+    admin: SocketAddr,
+    /// The URL of its admin interface, if that has TLS.
+    https: Option<String>,
+    client: SocketAddr,
+}
+
+fn addresses(text: &str) -> Result<Attached, String> {
     let (admin, client) = text.split_once('=').ok_or("expected ADMIN=CLIENT")?;
-    let address =
-        |text: &str| without_scheme(text).parse().map_err(|error| format!("{text:?}: {error}"));
-    Ok((address(admin)?, address(client)?))
+    let address = |text: &str| {
+        let found = without_scheme(text).to_socket_addrs().map(|mut all| all.next());
+        let found = found.map_err(|error| format!("{text:?}: {error}"))?;
+        found.ok_or_else(|| format!("{text:?} has no address"))
+    };
+    let https = admin_address(admin).ok().filter(|url| url.starts_with(HTTPS));
+    let admin = address(https.as_ref().map_or(admin, |url| &url[HTTPS.len()..]))?;
+    Ok(Attached { admin, https, client: address(client)? })
 }
 
 pub(super) async fn run(args: ChaosArgs) -> Result<ExitCode, CommandError> {
@@ -117,7 +133,10 @@ async fn run_scenario(
         usable(dir, fs::create_dir_all(dir))?;
     }
     let token = args.token_file.as_deref().map(read_token).transpose()?;
-    let addresses = args.attach.clone();
+    for Attached { admin, https, .. } in &args.attach {
+        https.iter().for_each(|url| use_https(*admin, url.clone()));
+    }
+    let addresses = Vec::from_iter(args.attach.iter().map(|it| (it.admin, it.client)));
     if let Some(token) = token.as_ref().filter(|_| scenario.needs_injection()) {
         for (admin, _) in &addresses {
             // The run refuses a node that does not answer this, and says why.
@@ -228,7 +247,9 @@ mod tests {
     #[test]
     fn attached_nodes_have_two_addresses() {
         let parsed = addresses("127.0.0.1:2381=127.0.0.1:2379").unwrap();
-        assert_eq!((parsed.0.port(), parsed.1.port()), (2381, 2379));
+        assert_eq!((parsed.admin.port(), parsed.client.port()), (2381, 2379));
+        let secure = addresses("https://127.0.0.1:2381/=127.0.0.1:2379").unwrap();
+        assert_eq!(secure, Attached { https: Some("https://127.0.0.1:2381".into()), ..parsed });
         assert_eq!(addresses("http://127.0.0.1:2381/=http://127.0.0.1:2379").unwrap(), parsed);
         assert!(addresses("127.0.0.1:2381").unwrap_err().contains("ADMIN=CLIENT"));
         assert!(addresses("x=127.0.0.1:1").unwrap_err().contains("\"x\""));

@@ -1,4 +1,4 @@
-//! What `/summary` gives the status page.
+//! What `/summary` gives the console.
 
 use serde_json::{Value, json};
 

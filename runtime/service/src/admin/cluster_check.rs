@@ -33,11 +33,39 @@ pub(crate) async fn check(
         Ok(without) => without,
         Err(rule) => return (StatusCode::BAD_REQUEST, rule),
     };
-    tokio::time::sleep(STARTING_MAX.saturating_sub(node.fitness().uptime())).await;
-    // Before the survey: a registry that appears meanwhile is not in it.
-    let is_bootstrapping = is_bootstrapping(&node);
-    let health = node.health().await;
-    let view = ClusterView::of_health(&node, &health).await;
+    let survey = Survey::take(&node).await;
+    assess(&node, &survey, &survey.view(&node), &without, needs_zones)
+}
+
+/// What a check judges.
+pub(super) struct Survey {
+    pub health: ClusterHealth,
+    is_confirmed: bool,
+    is_bootstrapping: bool,
+}
+
+impl Survey {
+    pub async fn take(node: &Node) -> Self {
+        tokio::time::sleep(STARTING_MAX.saturating_sub(node.fitness().uptime())).await;
+        // Before the survey: a registry that appears meanwhile is not in it.
+        let is_bootstrapping = is_bootstrapping(node);
+        let health = node.health().await;
+        let is_confirmed = ClusterView::is_confirmed(node, &health).await;
+        Self { health, is_confirmed, is_bootstrapping }
+    }
+
+    pub fn view(&self, node: &Node) -> ClusterView {
+        ClusterView::of_survey(node, &self.health, self.is_confirmed)
+    }
+}
+
+pub(super) fn assess(
+    node: &Node,
+    Survey { health, is_bootstrapping, .. }: &Survey,
+    view: &ClusterView,
+    without: &BTreeSet<u64>,
+    needs_zones: bool,
+) -> Answer {
     let mut stopped: BTreeSet<_> = without.iter().copied().map(NodeId::new).collect();
     if !stopped.is_empty() {
         stopped.extend(view.health.iter().flat_map(|it| &it.unheard).copied().map(NodeId::new));
@@ -52,9 +80,9 @@ pub(crate) async fn check(
     let damaged = health.nodes.iter().filter(|(_, seen)| seen.bad_blocks > 0);
     let damaged: BTreeSet<u64> = damaged.map(|(id, _)| id.get()).collect();
     let risks = change_refusal::listed(&risks, |id| wording::label_in(&node.metadata(), id));
-    let risks = risks + &outages_without(&node, health.groups.keys().copied(), &stopped);
-    let answer = match (verdict(&view, &without, risks), unregistered) {
-        ((StatusCode::OK, _), _) if is_bootstrapping => not_now(
+    let risks = risks + &outages_without(node, health.groups.keys().copied(), &stopped);
+    let answer = match (verdict(view, without, risks), unregistered) {
+        ((StatusCode::OK, _), _) if *is_bootstrapping => not_now(
             "the cluster has no registry yet, and cannot take a node back. It bootstraps one once all configured nodes run \
              and list the same nodes\n",
         ),
@@ -63,11 +91,11 @@ pub(crate) async fn check(
         )),
         (verdict, _) => verdict,
     };
-    let seen = view.health.unwrap_or_default();
+    let Some(seen) = &view.health else { return answer };
     match without.is_empty() {
         true => {
             let answer = with_lines(with_damage(answer, &damaged), &seen.node_troubles());
-            with_zones(answer, &health, needs_zones)
+            with_zones(answer, health, needs_zones)
         }
         false if needs_zones => {
             (StatusCode::BAD_REQUEST, "give `without` or `zones`, not both\n".into())

@@ -1,6 +1,6 @@
-//! Health summary: what the status page shows of the whole cluster, in a size that does not grow with its groups.
+//! Health summary: what `/summary` says of the whole cluster, in a size that does not grow with its groups.
 //!
-//! Not here: the survey itself ([`polyraft::Node::last_health`]), and what the page shows of one node
+//! Not here: the survey itself ([`polyraft::Node::last_health`]), and what it says of one node
 //! ([`crate::admin::summary`]).
 
 use polyraft::{

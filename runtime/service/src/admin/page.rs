@@ -1,20 +1,19 @@
-//! Status page: one node, live, in a browser.
+//! The console's page, which changes nothing. Its files are joined as they are, without a build step.
 //!
 //! | path | answers |
 //! |---|---|
-//! | `/` | the page: one file that needs nothing else, readable without a token because it holds no data |
-//! | `/summary` | what the page shows, as JSON: see [`crate::admin::summary`]; with the cluster's `health` and `placement`, and why the node is `fenced` |
+//! | `/` | the page: one answer that needs nothing else, readable without a token because it holds no data |
+//! | `/summary` | this node, as JSON: see [`crate::admin::summary`]; with the cluster's `health` and `placement`, and why the node is `fenced` |
 //! | `/events?after=SEQ` | rows of the event log after a number, ascending: see [`crate::admin::event_log`] |
 //!
 //! ```text
-//! browser ─GET /→ page.html ─every second: GET /summary→ Summary
-//!                     └ with chaos enabled: POST, DELETE /chaos/faults
+//! browser ─GET /→ the page ─every second→ /console/VIEW, and for this node's view /summary
 //! ```
 //!
 //! Promise: the page runs only the script that it came with, talks only to the address that it came
 //! from, and cannot be framed. What the node says gets onto it as text, never as markup. A token that it
 //! is given stays in its memory.
-//! Not here: who may ask ([`crate::access`]), and what faults do ([`crate::admin::chaos_routes`]).
+//! Not here: who may ask ([`crate::access`]), and the views of the cluster ([`crate::admin::console`]).
 
 use axum::extract::{Query, State};
 use axum::http::header;
@@ -31,7 +30,21 @@ use crate::admin::summary::Summary;
 use crate::cluster::balance_view::{BalanceView, VERSION_WITH_BALANCING};
 use crate::cluster::group_state::Conditions;
 
-const PAGE: &str = include_str!("page.html");
+const PAGE: &str = concat!(
+    "<!doctype html>\n<html lang=\"en\">\n<head>\n",
+    include_str!("page/head.html"),
+    "<style nonce=\"{nonce}\">\n",
+    include_str!("page/style.css"),
+    "</style>\n</head>\n<body>\n",
+    include_str!("page/body.html"),
+    "<script nonce=\"{nonce}\">\n",
+    include_str!("page/elements.js"),
+    include_str!("page/lists.js"),
+    include_str!("page/overview.js"),
+    include_str!("page/node.js"),
+    include_str!("page/main.js"),
+    "</script>\n</body>\n</html>\n",
+);
 /// What stands in the page for the nonce of one answer.
 const NONCE: &str = "{nonce}";
 /// Rows in one answer.
@@ -140,6 +153,7 @@ mod tests {
             "eval(",
             "localStorage",
             "sessionStorage",
+            "method:",
         ];
         for word in forbidden {
             assert!(!PAGE.contains(word), "{word}");

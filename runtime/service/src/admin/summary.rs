@@ -1,4 +1,4 @@
-//! Summary: what the status page shows of a node, in one answer that does not grow with its groups.
+//! Summary: what the console shows of a node, in one answer that does not grow with its groups.
 //!
 //! ```text
 //! NodeStatus ─count→ roles, health, leaders ┐

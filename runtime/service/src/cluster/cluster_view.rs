@@ -157,6 +157,20 @@ impl ClusterView {
     }
 
     pub(crate) async fn of_health(node: &Node, health: &ClusterHealth) -> Self {
+        Self::of_survey(node, health, Self::is_confirmed(node, health).await)
+    }
+
+    /// See [`HealthView::is_confirmed`].
+    pub(crate) async fn is_confirmed(node: &Node, health: &ClusterHealth) -> bool {
+        match health.registry {
+            Some(_) => health.is_confirmed,
+            // Without a registry in reach this does not wait.
+            None => !node.has_registry() && matches!(node.registry().await, Ok(None)),
+        }
+    }
+
+    /// Visits every group.
+    pub(crate) fn of_survey(node: &Node, health: &ClusterHealth, is_confirmed: bool) -> Self {
         let seen = HealthView::of(node, health);
         let records = health.registry.as_deref();
         let mut report = records.map_or_else(|| configured(node), ClusterReport::of);
@@ -168,11 +182,6 @@ impl ClusterView {
                 (member.state, member.replicas, member.leaving) = ("removed".to_owned(), 0, 0);
             }
         }
-        let is_confirmed = match records {
-            Some(_) => health.is_confirmed,
-            // Without a registry in reach this does not wait.
-            None => !node.has_registry() && matches!(node.registry().await, Ok(None)),
-        };
         Self { report, health: Some(HealthView { is_confirmed, ..seen }), ..Self::default() }
     }
 

@@ -116,7 +116,7 @@ impl AuthService {
                 });
                 let why = "etcdserver: authentication failed, invalid user ID or password";
                 let token = signed.await?.ok_or_else(|| Status::invalid_argument(why))?;
-                proof_of(&token).iter().for_each(|proof| commons.tokens.add(id, proof));
+                proof_of(&token).iter().for_each(|proof| commons.tokens.add(id, proof, end));
                 token
             }
             Ok(_) => return Err(mismatched()),

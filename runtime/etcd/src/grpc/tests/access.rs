@@ -216,6 +216,24 @@ async fn a_token_ends_only_when_it_is_not_used() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_token_that_is_in_use_on_one_node_stays_valid_on_another() {
+    let token_lifetime = Duration::from_secs(8);
+    let map_bytes = [polyraft::StorageConfig::default().state_map_bytes; 2];
+    let [first, other] =
+        Lone::pair_as(map_bytes, settings_with(|it| it.token_lifetime = token_lifetime)).await;
+    let (root, get) = (secured(&first).await, json!({ "key": "YQ==" }));
+    must(&first, &root, "auth/user/add", json!({ "name": "idle", "password": "pw" })).await;
+    let idle = sign_in(&first, "idle", "pw").await.unwrap();
+    let began = Instant::now();
+    while began.elapsed() < token_lifetime + Duration::from_secs(2) {
+        must(&first, &root, "kv/range", get.clone()).await;
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    must(&other, &root, "kv/range", get.clone()).await;
+    assert!(ask(&other, &idle, "kv/range", get).await.contains("invalid auth token"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_user_reaches_its_keyspace_while_that_has_no_authentication() {
     let keyspace_by_user = [("ann".to_owned(), "a".to_owned())].into();
     let node = Lone::start_as(1, settings_with(|it| it.keyspace_by_user = keyspace_by_user)).await;

@@ -71,12 +71,17 @@ impl Lone {
 
     /// The same, with these maps for their states.
     pub async fn pair_with(map_bytes: [u64; 2]) -> [Self; 2] {
+        Self::pair_as(map_bytes, ServerSettings::default()).await
+    }
+
+    /// The same, with settings of their own.
+    pub async fn pair_as(map_bytes: [u64; 2], settings: ServerSettings) -> [Self; 2] {
         let (dir, addresses) = (certified(2), free_addresses());
         let start = |node: usize| {
             let storage =
                 StorageConfig { state_map_bytes: map_bytes[node - 1], ..StorageConfig::default() };
             let config = NodeConfig::builder().cluster(cluster_of(&addresses)).storage(storage);
-            let (listen, settings) = (&addresses[node - 1], ServerSettings::default());
+            let (listen, settings) = (&addresses[node - 1], settings.clone());
             Self::start_from(config, dir.clone(), node as u64, listen, settings)
         };
         tokio::join!(start(1), start(2)).into()

@@ -10,6 +10,7 @@
 //! Promise: names, rules and refusals are etcd's.
 
 mod needs;
+mod renewals;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -19,6 +20,7 @@ use polyraft::{ApplyError, State};
 use prost::Message;
 
 pub(super) use needs::{Need, of_command, of_query};
+pub(super) use renewals::Renewals;
 
 use super::budget::PAIR_BYTES;
 use super::lease;

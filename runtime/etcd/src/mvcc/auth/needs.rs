@@ -42,6 +42,7 @@ pub(in crate::mvcc) fn of_command(command: &CommandKind) -> Vec<Need> {
         CommandKind::Txn(request) => txn(request, &mut needs),
         CommandKind::Compact(_) | CommandKind::LeaseGrant(_) => needs.push(Need::AnyUser),
         CommandKind::LeaseRevoke(request) => needs.push(Need::Leased(Type::Write, request.id)),
+        CommandKind::RenewToken(_) => needs.push(Need::Identity),
         CommandKind::Sweep(_) | CommandKind::Expire(_) => {}
         _ => needs.push(Need::Root),
     }
@@ -84,6 +85,7 @@ pub(in crate::mvcc) fn of_query(
         QueryKind::Position(_)
         | QueryKind::Events(_)
         | QueryKind::Credentials(_)
+        | QueryKind::TokenEnd(_)
         | QueryKind::LeasedKeys(_) => {}
     }
     Ok(needs)

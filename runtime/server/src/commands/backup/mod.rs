@@ -2,6 +2,7 @@
 
 pub(super) mod compare;
 pub(super) mod inspect;
+mod keys;
 pub(super) mod recover;
 pub(super) mod restore;
 
@@ -36,6 +37,9 @@ pub(super) struct TakeArgs {
     /// Once this backup is complete, keep this many complete ones, and DELETE older ones. The last one before a recovery stays.
     #[arg(long, value_name = "COUNT", conflicts_with = "groups")]
     keep: Option<NonZeroUsize>,
+    /// Encrypt the data to this public key of age, or to those in this file. May be given several times.
+    #[arg(long, value_name = "KEY|FILE", env = "POLYRAFT_ENCRYPT_TO", hide_env_values = true)]
+    encrypt_to: Vec<String>,
     #[command(flatten)]
     remote: RemoteArgs,
 }
@@ -56,6 +60,9 @@ enum BackupCommand {
         /// Print its manifest as JSON.
         #[arg(long)]
         json: bool,
+        /// Also decrypt an encrypted backup, with the private key in this file.
+        #[arg(long, value_name = "FILE")]
+        identity: Option<PathBuf>,
     },
     /// List the backups of a folder, the newest first. Reads only their manifests, and needs no cluster.
     List {
@@ -78,6 +85,7 @@ pub(super) fn time(ms: u64) -> impl std::fmt::Display {
 pub(super) async fn take(args: TakeArgs) -> Result<(), CommandError> {
     let (mut options, began) = (BackupOptions::default(), Instant::now());
     (options.groups, options.bytes_per_second, options.keep) = (args.groups, args.rate, args.keep);
+    options.encryption = keys::encryption(&args.encrypt_to)?;
     options.progress = shown_progress();
     let taken = backup::take(&args.remote.open()?, &args.dir, options).await;
     end_progress();
@@ -95,7 +103,7 @@ pub(super) async fn take(args: TakeArgs) -> Result<(), CommandError> {
 
 pub(super) fn run(BackupArgs { command }: BackupArgs) -> Result<(), CommandError> {
     match command {
-        BackupCommand::Verify { dir, json } => verify(dir, json),
+        BackupCommand::Verify { dir, json, identity } => verify(dir, json, identity),
         BackupCommand::List { dir } => list(dir),
     }
 }
@@ -134,6 +142,7 @@ fn state_of(manifest: &Manifest) -> String {
         (!manifest.missing.is_empty(), "lacks groups"),
         (manifest.groups.iter().any(|it| !it.is_confirmed), "without a quorum"),
         (!manifest.is_of_one_moment(), "not of one moment"),
+        (!manifest.recipients.is_empty(), "encrypted"),
     ];
     Vec::from_iter(states.into_iter().filter_map(|(is_so, state)| is_so.then_some(state)))
         .join(", ")
@@ -144,8 +153,11 @@ fn as_of_ms(manifest: &Manifest) -> u64 {
     manifest.moment_ms.unwrap_or(manifest.began_ms)
 }
 
-fn verify(dir: PathBuf, json: bool) -> Result<(), CommandError> {
-    let verified = backup::verify(dir)?;
+fn verify(dir: PathBuf, json: bool, identity: Option<PathBuf>) -> Result<(), CommandError> {
+    let verified = match &identity {
+        Some(file) => backup::verify_with(dir, keys::decryption(file)?)?,
+        None => backup::verify(dir)?,
+    };
     if json {
         print(&format!("{:#}\n", serde_json::json!(verified.manifest)))?;
         return missing(&verified);
@@ -163,6 +175,15 @@ fn verify(dir: PathBuf, json: bool) -> Result<(), CommandError> {
         ]);
     }
     print(&format!("{}\n{}; every checksum matches\n", table.text(), summary(&verified)))?;
+    let recipients =
+        lines(verified.manifest.recipients.iter().map(|it| it.escape_debug().to_string()));
+    match identity {
+        _ if recipients.is_empty() => {}
+        Some(_) => print("the key decrypts all of it\n")?,
+        None => print(&format!(
+            "it was not decrypted: --identity does that, with the private key of one of these:{recipients}\n"
+        ))?,
+    }
     conclude(&verified)
 }
 
@@ -173,11 +194,12 @@ pub(super) fn summary(Backup { dir, manifest, .. }: &Backup) -> String {
         if *is_of_all_groups { "" } else { " (only those named)" },
     );
     format!(
-        "{}: cluster {cluster:?} as of {}, groups: {}{some}, {}",
+        "{}: cluster {cluster:?} as of {}, groups: {}{some}, {}{}",
         dir.display(),
         time(as_of_ms(manifest)),
         groups.len(),
-        HumanBytes(bytes)
+        HumanBytes(bytes),
+        if manifest.recipients.is_empty() { "" } else { ", encrypted" }
     )
 }
 

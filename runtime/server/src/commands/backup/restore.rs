@@ -44,6 +44,9 @@ pub(crate) struct RestoreArgs {
     /// For this long, retention deletes no record of the restored topics.
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = duration)]
     hold_retention: Duration,
+    /// The file with the private key of an encrypted backup, as `age-keygen` writes it.
+    #[arg(long, value_name = "FILE")]
+    identity: Option<PathBuf>,
     #[command(flatten)]
     target: TargetArgs,
 }
@@ -114,6 +117,9 @@ fn explained(error: BackupError) -> CommandError {
         BackupError::Unfit { why, .. } if why.contains("it lacks") => {
             "--accept-missing restores the others"
         }
+        BackupError::Unfit { why, .. } if why.contains("it is encrypted, and") => {
+            "--identity names its file"
+        }
         BackupError::Cluster(MaintenanceError::Unavailable(_)) => {
             "the same command goes on with what is left; groups that were begun serve nothing until then"
         }
@@ -131,12 +137,14 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), CommandError> {
         accept_missing,
         dry_run,
         hold_retention,
+        identity,
         mut target,
     } = args;
     target.yes |= dry_run;
     rename.iter().try_for_each(|name| keyspace_name::check(name)).map_err(ChangeError::Name)?;
     let named =
         Some(rename.clone().map_or(groups.clone(), |name| vec![name])).filter(|it| !it.is_empty());
+    let decryption = identity.as_deref().map(super::keys::decryption).transpose()?;
     let remote = target.remote.open()?;
     let mut options = target
         .options(&named.map_or("every group of the backup".into(), |it| format!("{it:?}")))
@@ -150,7 +158,7 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), CommandError> {
         .state_versions
         .extend([PARTITION_KIND, CLUSTER_KIND].map(|it| (it.to_owned(), WITH_COMPACTION)));
     options.topic_settings = Some(restored_settings);
-    options.dry_run = dry_run;
+    (options.dry_run, options.decryption) = (dry_run, decryption);
     (options.groups, options.rename) = (groups, rename);
     options.kinds_renamed = Some(vec![KEYSPACE.to_owned()]);
     (options.from_cluster, options.accept_missing) = (from_cluster, accept_missing);

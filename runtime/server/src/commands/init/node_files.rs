@@ -13,6 +13,15 @@ pub(super) const ETCD_PORT: u16 = 2379;
 pub(super) const ADMIN_PORT: u16 = 2381;
 pub(super) const KAFKA_PORT: u16 = 9092;
 
+const BACKUP_ENV: &str = "\
+# For polyraft-backup.service.
+POLYRAFT_ADMIN=https://localhost:2381
+POLYRAFT_ADMIN_CA_FILE=/etc/polyraft/certs/ca.pem
+POLYRAFT_ADMIN_TOKEN_FILE=/etc/polyraft/tokens/backup
+# To encrypt the backups: a public key of age, or a file of such keys.
+#POLYRAFT_ENCRYPT_TO=age1...
+";
+
 /// One node of a cluster.
 pub(super) struct Member<'a> {
     pub cluster: &'a str,
@@ -36,6 +45,7 @@ pub(super) fn all(member: &Member<'_>, secrets: &Secrets) -> Result<Vec<NamedTex
         "users/etcd-root.hash".into(),
         FirstRoot::hash_of(secrets.get(ETCD_PASSWORD)) + "\n",
     ));
+    files.push(("backup.env".into(), BACKUP_ENV.into()));
     files.push(("node.toml".into(), member.runtime_keys() + &member.server_keys()));
     Ok(files)
 }

@@ -304,7 +304,7 @@ fn banner(ports: &[Ports], args: &DevArgs, program: &str) -> String {
         etcdctl --endpoints {all} endpoint status -w table
         echo hello | kcat -b {kafka} -t greetings -P && kcat -b {kafka} -t greetings -C -e
         curl http://{admin}/readyz
-        a browser at http://{admin}/ for the status page
+        a browser at http://{admin}/ for the console
         {program} status --admin http://{admin}/
 
   etcd's clients choose a keyspace by the gRPC metadata `polyraft-keyspace`; these use `default`.

@@ -14,8 +14,11 @@ use tokio::time::{sleep, timeout};
 use super::bank::{self, Entry};
 use super::{Operator, records};
 use crate::harness::memory_node::{NodeFile, address};
+use crate::harness::toy_cipher::ToyCipher;
 use crate::sim::nodes::network::NODES_MAX;
 use crate::sim::nodes::world::CALM;
+
+const CIPHER: ToyCipher = ToyCipher(0x5a);
 
 /// A backup of all groups.
 pub struct Taken {
@@ -38,8 +41,17 @@ impl Operator {
         }
     }
 
+    /// A third of the seeds encrypt their backups.
+    fn backup_options(&self) -> BackupOptions {
+        let mut options = BackupOptions::default();
+        if self.world.run.seed.is_multiple_of(3) {
+            options.encryption = Some(Arc::new(CIPHER));
+        }
+        options
+    }
+
     async fn back_up_carelessly(&mut self) {
-        let (api, mut options) = (self.api(), BackupOptions::default());
+        let (api, mut options) = (self.api(), self.backup_options());
         if self.world.dice.per_mille(400) {
             options.groups =
                 vec![self.world.dice.pick(&[bank::TOPIC, records::TOPIC, "t/1"]).into()];
@@ -57,7 +69,7 @@ impl Operator {
     /// Sometimes another node crashes meanwhile, and stays down.
     pub(super) async fn back_up_all(&mut self) {
         let (api, folder, mut options) =
-            (self.api(), self.folder.path().to_owned(), BackupOptions::default());
+            (self.api(), self.folder.path().to_owned(), self.backup_options());
         options.keep = NonZeroUsize::new(self.world.dice.below(3) as usize);
         let due = self.books.acknowledged.borrow().clone();
         let victim = Some(self.world.any_running().id)
@@ -116,6 +128,7 @@ impl Operator {
         let (api, mut options) = (self.api(), RestoreOptions::default());
         options.groups = groups.iter().map(ToString::to_string).collect();
         options.replace = replace;
+        options.decryption = Some(Arc::new(CIPHER));
         let began_us = api.fitness().time_ms() * 1_000;
         let mut filled = Vec::new();
         if self.world.dice.per_mille(400) {

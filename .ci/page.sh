@@ -1,0 +1,17 @@
+#!/usr/bin/env bash
+# Lints the scripts of the console's page, and checks their types. Needs npm.
+set -euo pipefail
+
+cd "$(dirname "$0")/../runtime/service/src/admin/page"
+readonly PACKAGES=(typescript@5.9.3 eslint@9.39.1 @eslint/js@9.39.1)
+scratch="$(mktemp -d)"
+trap 'rm -rf "$scratch"' EXIT
+npm install --prefix "$scratch" --no-audit --no-fund --ignore-scripts --loglevel error "${PACKAGES[@]}" >/dev/null
+
+"$scratch/node_modules/.bin/tsc" --noEmit --strict --allowJs --checkJs --target es2022 --lib es2022,dom,dom.iterable ./*.js
+
+# The page has them as one script. The type checker finds unknown names.
+cat elements.js lists.js overview.js node.js main.js >"$scratch/page.js"
+cd "$scratch"
+echo 'module.exports = [require("@eslint/js").configs.recommended, {rules: {"no-undef": "off"}}];' >eslint.config.cjs
+node_modules/.bin/eslint --max-warnings 0 page.js
