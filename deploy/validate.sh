@@ -172,6 +172,9 @@ readonly KAFKA='{"kafka":{"enabled":true,"sasl":true,"autoCreateTopics":false,"d
     "tls":{"secret":"brokers","clientCertificates":true}}}'
 readonly KAFKA_OUTSIDE='{"firstNode":4,"kafka":{"enabled":true,"port":9094,"allowAnonymous":true,"tls":{"certManager":true},
     "advertise":"kafka-{id}.example.com:9094","nodeServices":{"type":"LoadBalancer","annotations":{"host":"kafka-{id}"}}}}'
+readonly SECURE_EXTRAS='{"serviceMonitor":{"enabled":true},"backup":{"claim":"backups"}}'
+readonly SECURE_ISSUED='{"serviceMonitor":{"enabled":true},"backup":{"claim":"backups"},"firstNode":2,
+    "certificates":{"certManager":{"enabled":true}}}'
 
 chart() {
     chart_with "$1/defaults" '{}'
@@ -226,6 +229,31 @@ kafka() {
     kafka_refuses '/kafka/port' '"sasl":true,"port":2379'
 }
 
+# The values of secure.yaml as JSON, with these further ones.
+secure_values() {
+    "$tools/python" -c 'import json, sys, yaml; print(json.dumps(yaml.safe_load(sys.stdin) | json.loads(sys.argv[1])))' "$1" \
+        <deploy/helm/secure.yaml
+}
+
+# secure_refuses TEXT VALUES: with these in place of secure.yaml's, the chart fails and says this.
+secure_refuses() {
+    local said
+    if said="$(helm_install "$(secure_values "$2")" 2>&1)"; then
+        echo "accepted: $2"
+        return 1
+    fi
+    grep -o -m1 "$1" <<<"$said"
+}
+
+secure() {
+    chart_with "$1/init" "$(secure_values "$SECURE_EXTRAS")"
+    chart_with "$1/issued" "$(secure_values "$SECURE_ISSUED")"
+    secure_refuses 'needs the role backup' '{"backup":{"claim":"a"},"adminTokens":{"roles":["read","operate"],"strict":true}}'
+    secure_refuses 'needs kafka.sasl' '{"kafka":{"enabled":true,"allowAnonymous":true}}'
+    secure_refuses 'neither secret nor' '{"kafka":{"enabled":true,"sasl":true,"tls":{"nodeCertificates":true,"secret":"a"}}}'
+    secure_refuses 'tls.etcd and firstUsers.etcd' '{"program":"/a","kafka":{}}'
+}
+
 # ---- the binary as it is deployed ------------------------------------------------------------
 
 # A root that holds a binary, its libraries, and certificates of three nodes.
@@ -241,6 +269,8 @@ make_root() {
     for id in 1 2 3; do
         "$binary" certs issue --dir "$root/etc/polyraft/certs" --node "$id" >/dev/null
     done
+    # Where a pod of the chart has its key.
+    cp "$root/etc/polyraft/certs/node-3.key" "$root/etc/polyraft/node.key"
     head -c 24 /dev/urandom | base64 >"$root/etc/polyraft/tokens/read"
     chown -R 65532:65532 "$root/etc/polyraft" "$root/var/lib/polyraft"
     chmod 0440 "$root/etc/polyraft/tokens/read"
@@ -396,7 +426,7 @@ notices chart "$chart_files/statefulset.yaml" 's/podManagementPolicy/podManageme
 notices chart "$chart_files/statefulset.yaml" 's/enableServiceLinks: false/enableServiceLinks: true/'
 notices chart "$chart_files/statefulset.yaml" 's/add .Values.preStopSeconds 15/add .Values.preStopSeconds 0/'
 notices chart "$chart_files/statefulset.yaml" 's/.Values.replicas }}/.Values.replica.count }}/'
-notices chart "$chart_files/statefulset.yaml" 's/httpGet: { path: .livez/httpGet: { path: \/readyz/'
+notices chart "$chart_files/statefulset.yaml" 's#"/livez"#"/readyz"#'
 notices chart "$chart_files/statefulset.yaml" 's/accessModes: .*/accessModes: [ReadWriteOncePod]/'
 notices chart "$chart_files/statefulset.yaml" 's/add .Values.preStopSeconds 25/add .Values.preStopSeconds 0/'
 notices chart "$chart_files/statefulset.yaml" 's/name: STOP_DELAY/name: DELAY/'
@@ -420,6 +450,13 @@ notices kafka "$chart_files/statefulset.yaml" 's/(list . ".(POLYRAFT_NODE_ID)")/
 notices kafka "$chart_files/statefulset.yaml" 's#mountPath: /etc/polyraft/kafka#mountPath: /kafka#'
 notices kafka "$chart_files/kafka.yaml" 's/or .sasl/or true/'
 notices kafka "$chart_files/networkpolicy.yaml" 's/kafkaClients/absent/'
+
+check secure
+notices secure "$chart_files/statefulset.yaml" 's/, subPathExpr: node-.(POLYRAFT_NODE_ID).key//'
+notices secure "$chart_files/certificates.yaml" 's/rotationPolicy: Never/rotationPolicy: Always/'
+notices secure "$chart_files/_security.tpl" 's/, scheme: HTTPS//'
+notices secure "$chart_files/monitoring.yaml" 's/scheme: https/scheme: http/'
+notices secure "$chart_files/backup.yaml" '/--ca-file/d'
 
 if [[ -n "$binary" ]]; then
     check deployed

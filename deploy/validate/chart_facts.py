@@ -58,13 +58,15 @@ def facts(objects: list[dict[str, Any]], grafana: pathlib.Path) -> Iterator[tupl
     yield "the pods are the nodes of the configuration", [peer["id"] for peer in node["cluster"]["nodes"]] == [
         spec["ordinals"]["start"] + at for at in range(spec["replicas"])
     ]
-    yield from configuration_facts(node)
+    yield from configuration_facts(node, "https" if "POLYRAFT_SERVER__CLIENT_TLS__CERT" in env else "http")
+    yield from key_facts(objects, node, pod)
+    yield from tls_facts(objects, node, container)
     (files,) = [o["data"] for o in of("ConfigMap") if "node.toml" in o["data"]]
     yield from label_facts(node, files, container)
     yield from kafka_facts(objects, node, pod)
     issued = {it["spec"]["secretName"] for it in of("Certificate") if "uris" in it["spec"]}
     sources = [source for volume in pod["volumes"] for source in volume.get("projected", {}).get("sources", [])]
-    yield "every certificate that is issued is mounted", issued == {source["secret"]["name"] for source in sources}
+    yield "every certificate that is issued is mounted", issued <= {source["secret"]["name"] for source in sources}
     for service in of("Service"):
         yield "a Service has both address families where there are two", (
             service["spec"]["ipFamilyPolicy"] == "PreferDualStack"
@@ -177,7 +179,80 @@ def kafka_facts(objects: list[dict[str, Any]], node: dict[str, Any], pod: dict[s
         yield "which is valid for every node", hosts <= set(certificate["dnsNames"])
 
 
-def configuration_facts(node: dict[str, Any]) -> Iterator[tuple[str, bool]]:
+def secret_files(pod: dict[str, Any], container: dict[str, Any], node_id: int) -> dict[str, tuple[str, str]]:
+    """By its path in a container, the Secret and the key of each file. A Secret that is mounted whole has the key `*`."""
+    volumes = {volume["name"]: volume for volume in pod["volumes"]}
+    files = {}
+    for mount in container["volumeMounts"]:
+        volume = volumes.get(mount["name"], {})
+        secrets = [source["secret"] for source in volume.get("projected", {}).get("sources", [volume]) if "secret" in source]
+        single = mount.get("subPath") or mount.get("subPathExpr", "").replace("$(POLYRAFT_NODE_ID)", str(node_id))
+        for secret in secrets:
+            for item in secret.get("items", [{"key": "*", "path": "*"}]):
+                if single in ("", item["path"]):
+                    path = mount["mountPath"] if single else f"{mount['mountPath']}/{item['path']}"
+                    files[path] = secret.get("name") or secret["secretName"], item["key"]
+    return files
+
+
+def backup_pods(objects: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    return [o["spec"]["jobTemplate"]["spec"]["template"]["spec"] for o in objects if o["kind"] == "CronJob"]
+
+
+def node_certificates(objects: list[dict[str, Any]]) -> dict[int, dict[str, Any]]:
+    """What cert-manager issues, by node id."""
+    specs = [o["spec"] for o in objects if o["kind"] == "Certificate" and "uris" in o["spec"]]
+    return {int(spec["uris"][0].rpartition("/")[2]): spec for spec in specs}
+
+
+def key_facts(objects: list[dict[str, Any]], node: dict[str, Any], pod: dict[str, Any]) -> Iterator[tuple[str, bool]]:
+    """The same of the nodes' private keys."""
+    (container,), issued = pod["containers"], node_certificates(objects)
+    ids = [peer["id"] for peer in node["cluster"]["nodes"]]
+    authority_secret, _ = secret_files(pod, container, ids[0])[node["tls"]["ca"]]
+    keys = {id: (issued[id]["secretName"], "tls.key") if issued else (authority_secret, f"node-{id}.key") for id in ids}
+    private = {*keys.values(), *((secret, "*") for secret, _ in keys.values())}
+    yield "a pod has no other container that could hold a key", "initContainers" not in pod
+    for id in ids:
+        files, variables = secret_files(pod, container, id), environment(container, id)
+        yield f"node {id} has its own key and no other", private & set(files.values()) == {keys[id]}
+        yield "each of its ports uses that key, and a certificate that is mounted", all(
+            files.get(path) == keys[id] and variables[name.removesuffix("KEY") + "CERT"] in files
+            for name, path in variables.items()
+            if name.endswith("TLS__KEY")
+        )
+    yield "a renewal keeps the key, which a running pod cannot replace", all(
+        spec["privateKey"]["rotationPolicy"] == "Never" for spec in issued.values()
+    )
+    for job in backup_pods(objects):
+        yield "a backup's pod has no key", private.isdisjoint(secret_files(job, job["containers"][0], 0).values())
+
+
+def tls_facts(objects: list[dict[str, Any]], node: dict[str, Any], container: dict[str, Any]) -> Iterator[tuple[str, bool]]:
+    """The same of the admin port's clients."""
+    variables, issued = environment(container, 1), node_certificates(objects)
+    has_tls = "POLYRAFT_SERVER__ADMIN_TLS__CERT" in variables
+    hosts = {peer["id"]: peer["address"].rpartition(":")[0] for peer in node["cluster"]["nodes"]}
+    probes = [container[f"{kind}Probe"]["httpGet"] for kind in ("startup", "liveness", "readiness")]
+    yield "probes use TLS if the port has it", all((probe.get("scheme") == "HTTPS") == has_tls for probe in probes)
+    yield "so do commands in the pod", variables.get("POLYRAFT_ADMIN", "").startswith("https://") == has_tls
+    for endpoint in (o["spec"]["endpoints"][0] for o in objects if o["kind"] == "ServiceMonitor"):
+        yield "so does Prometheus", (endpoint.get("scheme") == "https") == ("tlsConfig" in endpoint) == has_tls
+    for id, spec in issued.items():
+        yield f"clients can verify node {id}", not has_tls or {"localhost", hosts[id]} <= set(spec["dnsNames"])
+    for job in backup_pods(objects):
+        arguments, files = job["containers"][0]["args"], secret_files(job, job["containers"][0], 0)
+        options = dict(zip(arguments, arguments[1:], strict=False))
+        address, roles = options["--admin"], node["server"].get("admin_roles", {})
+        yield "so do backups", address.startswith("https://") == (options.get("--ca-file") in files) == has_tls
+        host = address.removeprefix("https://").rpartition(":")[0]
+        is_certified = all(host in spec.get("dnsNames", []) for spec in issued.values()) if issued else host in hosts.values()
+        yield "a backup asks a name that the certificates have", not has_tls or is_certified
+        weakest = roles.get("backup_token_file") or node["server"]["admin_access"]["operate_token_file"]
+        yield "with the weakest token that may take one", options["--token-file"] == weakest and weakest in files
+
+
+def configuration_facts(node: dict[str, Any], scheme: str) -> Iterator[tuple[str, bool]]:
     """The same of the nodes' configuration."""
     nodes, groups, server = node["cluster"]["nodes"], node["cluster"].get("groups", []), node["server"]
     ids = [item["id"] for item in nodes + groups] + [id for group in groups for id in group.get("nodes", [])]
@@ -186,7 +261,7 @@ def configuration_facts(node: dict[str, Any]) -> Iterator[tuple[str, bool]]:
     yield "a node listens on every address, of IPv4 and IPv6", all(a.startswith(":") for a in listens)
     hosts = {str(peer["id"]): peer["address"].rsplit(":", 1)[0] for peer in nodes}
     yield "clients are told where each node is", server["client_urls"] == {
-        id: f"http://{host}:2379" for id, host in hosts.items()
+        id: f"{scheme}://{host}:2379" for id, host in hosts.items()
     }
 
 

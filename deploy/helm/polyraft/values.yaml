@@ -1,4 +1,4 @@
-# Every value, with its default. values.schema.json refuses what is not here.
+# Every value, with its default. values.schema.json refuses what is not here. ../secure.yaml turns every protection on.
 
 image:
   repository: polyraft
@@ -42,15 +42,17 @@ kafka:
   # It needs one of sasl, tls.clientCertificates and allowAnonymous.
   enabled: false
   port: 9092
-  # Every client signs in, and gets only what it was granted. `polyraft kafka user` needs the role `operate` below.
+  # Every client signs in, and gets only what it was granted. `polyraft kafka user` needs the role `operate` below, or `destroy` if
+  # the roles are strict.
   sasl: false
   # Any client that reaches the port may read, write and delete every topic.
   allowAnonymous: false
   autoCreateTopics: true
   defaultPartitions: 1
-  # The nodes' own certificates have no host names, so clients cannot verify them.
   tls:
-    # A Secret with tls.crt and tls.key, valid for the Service and for each advertised name. "" means none.
+    # Each node shows its own certificate, as with `tls` below.
+    nodeCertificates: false
+    # Instead, a Secret with tls.crt and tls.key, valid for the Service and for each advertised name. "" means none.
     secret: ""
     # Instead, the issuer of certificates.certManager makes that Secret.
     certManager: false
@@ -82,20 +84,39 @@ balance: {}
 extraConfig: ""
 
 certificates:
-  # A Secret with ca.pem, crl.pem, and node-<id>.pem and node-<id>.key of every node: `polyraft certs`.
+  # A Secret with ca.pem, crl.pem, and node-<id>.pem and node-<id>.key of every node: `polyraft certs`. A container
+  # gets only its own key, and a new one only at a restart: deploy/KUBERNETES.md, "Certificates in Kubernetes".
   secret: polyraft-certs
-  # Instead, cert-manager issues a certificate per node; it makes no revocation lists.
+  # Instead, cert-manager issues a certificate per node; it makes no revocation lists, and keeps the key when it renews.
   certManager:
     enabled: false
     issuer: { name: polyraft, kind: Issuer }
     duration: 2160h
     renewBefore: 720h
 
+# TLS with each node's own certificate. That must be valid for its pod's DNS name and for localhost, as those of `polyraft init`
+# and of certManager are. Those of `polyraft certs issue` have no host names.
+tls:
+  # Probes, the preStop hook, the ServiceMonitor and backups then use HTTPS.
+  admin: false
+  etcd: false
+
+# The users that a cluster begins with.
+firstUsers:
+  # A Secret with the files of node-1/users, as `polyraft init` writes them.
+  secret: polyraft-users
+  # Every keyspace without authentication gets it, and a user `root` with the password of etcd-root.hash.
+  etcd: false
+  # A cluster that has never had a Kafka user gets that of kafka-admin.json. It needs kafka.sasl.
+  kafka: false
+
 # Who may use the admin interface: a Secret with a token of at least 32 characters per role. `read` is
-# for Prometheus and people, `operate` adds nodes and reloads certificates, `destroy` removes nodes.
+# for Prometheus and people, `operate` adds nodes and reloads certificates, `destroy` removes nodes, `backup` reads and takes backups.
 adminTokens:
   secret: polyraft-admin
   roles: [read]
+  # `operate` can neither take backups, nor change a topic's settings or Kafka's users.
+  strict: false
 
 persistence:
   size: 20Gi
@@ -104,7 +125,7 @@ persistence:
   # Of new volumes: ReadWriteOnce | ReadWriteOncePod, which only CSI drivers have.
   accessMode: ReadWriteOnce
 
-# A CronJob that takes backups: deploy/BACKUP.md. It needs the role `operate` above.
+# A CronJob that takes backups: deploy/BACKUP.md. It needs the role `backup` above, or `operate` if the roles are not strict.
 backup:
   # A PersistentVolumeClaim of yours, for the files. "" means no backups.
   claim: ""
@@ -140,8 +161,8 @@ podDisruptionBudget:
 
 networkPolicy:
   enabled: true
-  # Who may reach the etcd API: a list of NetworkPolicyPeer. Users are asked for passwords only once `etcdctl auth enable`
-  # was run in their keyspace.
+  # Who may reach the etcd API: a list of NetworkPolicyPeer. Users are asked for passwords only with firstUsers.etcd, or once
+  # `etcdctl auth enable` was run in their keyspace.
   clients:
     - podSelector: {}
   # Who may reach Kafka's port, if it is enabled.

@@ -26,6 +26,11 @@
 {{- end -}}
 {{- end -}}
 
+{{- /* The DNS name of all pods, ready or not. */ -}}
+{{- define "polyraft.peersHost" -}}
+{{ include "polyraft.peers" . }}.{{ .Release.Namespace }}.svc.{{ .Values.cluster.domain }}
+{{- end -}}
+
 {{- define "polyraft.selector" -}}
 app.kubernetes.io/name: polyraft
 app.kubernetes.io/instance: {{ .Release.Name }}

@@ -1,6 +1,15 @@
 {{- if (.Values.backup).claim }}
-{{- if not (has "operate" .Values.adminTokens.roles) }}
-{{- fail (printf "backup.claim = %q: needs the role operate in adminTokens.roles" .Values.backup.claim) }}
+{{- $role := "operate" }}
+{{- if or .Values.adminTokens.strict (has "backup" .Values.adminTokens.roles) }}
+{{- $role = "backup" }}
+{{- end }}
+{{- if not (has $role .Values.adminTokens.roles) }}
+{{- fail (printf "backup.claim = %q: needs the role %s in adminTokens.roles" .Values.backup.claim $role) }}
+{{- end }}
+{{- $host := include "polyraft.peersHost" . }}
+{{- /* A certificate of `polyraft init` has its pod's name, and no Service's. A cluster that shrinks keeps its last node. */ -}}
+{{- if and (.Values.tls).admin (not .Values.certificates.certManager.enabled) }}
+{{- $host = include "polyraft.host" (list . (include "polyraft.ids" . | splitList "," | last)) }}
 {{- end }}
 apiVersion: batch/v1
 kind: CronJob
@@ -46,9 +55,12 @@ spec:
               {{- if $.Values.program }}
               command: [/usr/local/bin/polyraft]
               {{- end }}
-              args: [cluster, backup, /backups, --token-file, /etc/polyraft/tokens/operate,
+              args: [cluster, backup, /backups, --token-file, /etc/polyraft/tokens/{{ $role }},
                 --keep, "{{ int64 (.Values.backup.keep | default 7) }}", --rate, {{ .Values.backup.rate | default "32MiB" | quote }},
-                --admin, "{{ include "polyraft.peers" . }}.{{ .Release.Namespace }}.svc.{{ .Values.cluster.domain }}:2381"]
+                {{- if (.Values.tls).admin }}
+                --ca-file, /etc/polyraft/certs/ca.pem,
+                {{- end }}
+                --admin, "{{ if (.Values.tls).admin }}https://{{ end }}{{ $host }}:2381"]
               resources:
                 requests: { cpu: 100m, memory: 128Mi }
               securityContext:
@@ -58,6 +70,9 @@ spec:
               volumeMounts:
                 - { name: backups, mountPath: /backups }
                 - { name: tokens, mountPath: /etc/polyraft/tokens, readOnly: true }
+                {{- if (.Values.tls).admin }}
+                - { name: authority, mountPath: /etc/polyraft/certs, readOnly: true }
+                {{- end }}
           volumes:
             - name: backups
               persistentVolumeClaim: { claimName: {{ .Values.backup.claim | quote }} }
@@ -65,5 +80,10 @@ spec:
               secret:
                 secretName: {{ .Values.adminTokens.secret }}
                 defaultMode: 0440
-                items: [{ key: operate, path: operate }]
+                items: [{ key: {{ $role }}, path: {{ $role }} }]
+            {{- if (.Values.tls).admin }}
+            - name: authority
+              projected:
+                sources: {{- include "polyraft.authoritySource" . | nindent 18 }}
+            {{- end }}
 {{- end }}

@@ -36,7 +36,7 @@ data:
     [tls]
     ca = "/etc/polyraft/certs/ca.pem"
     cert = "/etc/polyraft/certs/node-1.pem"
-    key = "/etc/polyraft/certs/node-1.key"
+    key = "/etc/polyraft/node.key"
     {{- if not .Values.certificates.certManager.enabled }}
     crl = "/etc/polyraft/certs/crl.pem"
     {{- end }}
@@ -68,7 +68,7 @@ data:
 
     [server.client_urls]
     {{- range $id := include "polyraft.ids" $ | splitList "," }}
-    {{ $id }} = "http://{{ include "polyraft.host" (list $ $id) }}:2379"
+    {{ $id }} = "http{{ if ($.Values.tls).etcd }}s{{ end }}://{{ include "polyraft.host" (list $ $id) }}:2379"
     {{- end }}
     {{- range $table, $pairs := pick $server "auto_compaction_by_keyspace" "keyspace_by_user" }}
 
@@ -80,9 +80,17 @@ data:
     {{- include "polyraft.kafkaConfig" . }}
 
     [server.admin_access]
-    {{- range .Values.adminTokens.roles }}
+    {{- range without .Values.adminTokens.roles "backup" }}
     {{ . }}_token_file = "/etc/polyraft/tokens/{{ . }}"
     {{- end }}
+    {{- $roles := dict }}
+    {{- if .Values.adminTokens.strict }}
+    {{- $_ := set $roles "strict" true }}
+    {{- end }}
+    {{- if has "backup" .Values.adminTokens.roles }}
+    {{- $_ := set $roles "backup_token_file" "/etc/polyraft/tokens/backup" }}
+    {{- end }}
+    {{- include "polyraft.table" (list "server.admin_roles" $roles) }}
     {{- with .Values.extraConfig }}
 
     {{- . | nindent 4 }}

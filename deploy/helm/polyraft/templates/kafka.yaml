@@ -4,6 +4,12 @@
 {{- if and (.tls).secret (.tls).certManager }}
 {{- fail "kafka.tls: set either secret or certManager" }}
 {{- end }}
+{{- if and (.tls).nodeCertificates (include "polyraft.kafkaSecret" $) }}
+{{- fail "kafka.tls.nodeCertificates: set neither secret nor certManager beside it" }}
+{{- end }}
+{{- if and ($.Values.firstUsers).kafka (not .sasl) }}
+{{- fail "firstUsers.kafka needs kafka.sasl" }}
+{{- end }}
 {{- if and (.tls).clientCertificates (not (include "polyraft.kafkaSecret" $)) }}
 {{- fail "kafka.tls.clientCertificates needs kafka.tls.secret or kafka.tls.certManager" }}
 {{- end }}

@@ -19,6 +19,14 @@ spec:
     - port: admin
       path: /metrics
       interval: {{ .Values.serviceMonitor.interval }}
+      {{- if (.Values.tls).admin }}
+      scheme: https
+      tlsConfig:
+        ca:
+          secret: {{ include "polyraft.authority" . }}
+        # Prometheus connects to addresses, and this is the one name that every node's certificate has.
+        serverName: localhost
+      {{- end }}
       authorization:
         credentials: { name: {{ .Values.adminTokens.secret }}, key: read }
       # The labels that rules and dashboards know a node by.

@@ -32,7 +32,7 @@ spec:
   ipFamilyPolicy: PreferDualStack
   selector: {{- include "polyraft.selector" . | nindent 4 }}
   ports:
-    - { name: etcd, port: 2379, targetPort: clients, protocol: TCP, appProtocol: kubernetes.io/h2c }
+    - { name: etcd, port: 2379, targetPort: clients, protocol: TCP, appProtocol: {{ if (.Values.tls).etcd }}https{{ else }}kubernetes.io/h2c{{ end }} }
     {{- with include "polyraft.kafkaPort" . }}
     - { name: kafka, port: {{ . }}, targetPort: kafka, protocol: TCP }
     {{- end }}

@@ -4,6 +4,11 @@
 {{- if and .Values.program (.Values.kafka).enabled }}
 {{- fail "kafka.enabled: only polyraft itself serves Kafka's protocol, and `program` is set" }}
 {{- end }}
+{{- if and .Values.program (or (.Values.tls).etcd (.Values.firstUsers).etcd) }}
+{{- fail "tls.etcd and firstUsers.etcd: only polyraft itself serves etcd's protocol, and `program` is set" }}
+{{- end }}
+{{- $hasKafkaUser := and (.Values.kafka).enabled (.Values.firstUsers).kafka }}
+{{- $hasFirstUsers := or (.Values.firstUsers).etcd $hasKafkaUser }}
 {{- /* How long a pod waits until the cluster can spare it: all of the grace but the delay, the drain and 5 s to spare. */ -}}
 {{- $checkSeconds := sub .Values.terminationGracePeriodSeconds (add .Values.preStopSeconds 25) }}
 {{- /* Of fewer than three nodes none can ever be spared. */ -}}
@@ -109,8 +114,21 @@ spec:
             - name: POLYRAFT_NODE_ID
               valueFrom:
                 fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" }
-            - { name: POLYRAFT_TLS__CERT, value: /etc/polyraft/certs/node-$(POLYRAFT_NODE_ID).pem }
-            - { name: POLYRAFT_TLS__KEY, value: /etc/polyraft/certs/node-$(POLYRAFT_NODE_ID).key }
+            {{- range include "polyraft.tlsTables" . | print "TLS" | splitList " " }}
+            - { name: POLYRAFT_{{ . }}__CERT, value: /etc/polyraft/certs/node-$(POLYRAFT_NODE_ID).pem }
+            - { name: POLYRAFT_{{ . }}__KEY, value: /etc/polyraft/node.key }
+            {{- end }}
+            {{- if (.Values.tls).admin }}
+            # For the commands of the hook and of `kubectl exec`.
+            - { name: POLYRAFT_ADMIN, value: "https://localhost:2381" }
+            - { name: POLYRAFT_ADMIN_CA_FILE, value: /etc/polyraft/certs/ca.pem }
+            {{- end }}
+            {{- if (.Values.firstUsers).etcd }}
+            - { name: POLYRAFT_SERVER__ROOT_HASH_FILE, value: /etc/polyraft/users/etcd-root.hash }
+            {{- end }}
+            {{- if $hasKafkaUser }}
+            - { name: POLYRAFT_SERVER__KAFKA__FIRST_USER_FILE, value: /etc/polyraft/users/kafka-admin.json }
+            {{- end }}
             {{- with .Values.cluster.holdVersion }}
             # Not in the ConfigMap: pods of the old image read that too, and may refuse the key.
             - { name: POLYRAFT_CLUSTER__HOLD_VERSION, value: {{ int . | quote }} }
@@ -139,13 +157,13 @@ spec:
             {{- end }}
           # Until the journal has been replayed: ten minutes.
           startupProbe:
-            httpGet: { path: /livez, port: admin }
+            httpGet: {{ include "polyraft.probe" (list . "/livez") }}
             periodSeconds: 5
             failureThreshold: 120
             terminationGracePeriodSeconds: 30
           # A node that hangs is restarted; one that has lost its quorum is not, which would heal nothing.
           livenessProbe:
-            httpGet: { path: /livez, port: admin }
+            httpGet: {{ include "polyraft.probe" (list . "/livez") }}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 3
@@ -153,7 +171,7 @@ spec:
             terminationGracePeriodSeconds: 30
           # Clients are sent to nodes whose replicas vote and have a leader. Whether others may stop is no part of it.
           readinessProbe:
-            httpGet: { path: /readyz, port: admin }
+            httpGet: {{ include "polyraft.probe" (list . "/readyz") }}
             periodSeconds: 5
             timeoutSeconds: 3
             failureThreshold: 2
@@ -181,7 +199,12 @@ spec:
             - { name: config, mountPath: /etc/polyraft/node.toml, subPath: node.toml, readOnly: true }
             {{- end }}
             - { name: certs, mountPath: /etc/polyraft/certs, readOnly: true }
+            # Only this node's key. Kubernetes does not update such a mount, so a new key needs a restart.
+            - { name: keys, mountPath: /etc/polyraft/node.key, subPathExpr: node-$(POLYRAFT_NODE_ID).key, readOnly: true }
             - { name: tokens, mountPath: /etc/polyraft/tokens, readOnly: true }
+            {{- if $hasFirstUsers }}
+            - { name: users, mountPath: /etc/polyraft/users, readOnly: true }
+            {{- end }}
             {{- if include "polyraft.kafkaSecret" . }}
             - { name: kafka, mountPath: /etc/polyraft/kafka, readOnly: true }
             {{- end }}
@@ -194,24 +217,25 @@ spec:
         - name: kafka
           secret: { secretName: {{ quote . }}, defaultMode: 0440 }
         {{- end }}
+        {{- if $hasFirstUsers }}
+        - name: users
+          secret: { secretName: {{ .Values.firstUsers.secret | default "polyraft-users" | quote }}, defaultMode: 0440 }
+        {{- end }}
+        # Public files only.
         - name: certs
-          {{- if .Values.certificates.certManager.enabled }}
           projected:
             defaultMode: 0440
             sources:
-              {{- range $at, $id := include "polyraft.ids" $ | splitList "," }}
-              - secret:
-                  name: {{ include "polyraft.name" $ }}-node-{{ $id }}
-                  items:
-                    {{- if eq $at 0 }}
-                    - { key: ca.crt, path: ca.pem }
-                    {{- end }}
-                    - { key: tls.crt, path: node-{{ $id }}.pem }
-                    - { key: tls.key, path: node-{{ $id }}.key }
+              {{- include "polyraft.authoritySource" . | nindent 14 }}
+              {{- if not .Values.certificates.certManager.enabled }}
+              - secret: { name: {{ quote .Values.certificates.secret }}, items: [{ key: crl.pem, path: crl.pem }] }
               {{- end }}
-          {{- else }}
-          secret: { secretName: {{ .Values.certificates.secret }}, defaultMode: 0440 }
-          {{- end }}
+              {{- include "polyraft.nodeSources" (list . "pem") | trim | nindent 14 }}
+        # The pods of a StatefulSet have the same volumes. No container may mount this one whole.
+        - name: keys
+          projected:
+            defaultMode: 0440
+            sources: {{- include "polyraft.nodeSources" (list . "key") | trim | nindent 14 }}
   # Deleting the release or a pod deletes no data.
   persistentVolumeClaimRetentionPolicy: { whenDeleted: Retain, whenScaled: Retain }
   volumeClaimTemplates:
