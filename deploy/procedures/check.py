@@ -6,7 +6,7 @@
 Fails if a command fails, if an acknowledged key, record or offset is lost, if a consumer skips a record,
 or if the guide has commands that no drill has run.
 Each drill has machines of its own, in namespaces that end with it. `ssh` and `systemctl` are stand-ins.
-Needs root, iproute2, curl, jq, openssl, etcdctl, kcat, Java, Maven, and systemd's `systemd-sysusers` and `systemd-tmpfiles`.
+Needs root, iproute2, curl, jq, openssl, age, etcdctl, kcat, Java, Maven, and systemd's `systemd-sysusers` and `systemd-tmpfiles`.
 """
 
 import argparse
@@ -40,6 +40,8 @@ ELSEWHERE = {
     Block("A cluster on one machine"): "run by tests/e2e/documents.sh",
     Block("Container"): "run by deploy/container/check.sh, on stand-ins for the base images",
     Block("Compose"): "run by deploy/container/check.sh, on stand-ins for the base images",
+    Block("A secure cluster in Kubernetes"): "run by deploy/kubernetes/check.sh",
+    Block("Certificates in Kubernetes"): "run by deploy/kubernetes/check.sh",
     Block("Install the chart"): "run by deploy/kubernetes/check.sh",
     Block("Changing the cluster in Kubernetes", 1): "run by deploy/kubernetes/check.sh",
     Block("Changing the cluster in Kubernetes", 2): "run by deploy/kubernetes/check.sh",
@@ -78,7 +80,7 @@ PROSE = {
     "Kubernetes",
     "Zones in Kubernetes",
     "Monitoring",
-    "The status page",
+    "The console",
     "Readiness",
     "Metrics, logs and traces",
     "Stopping and draining",

@@ -103,5 +103,4 @@ echo '127.0.0.1 localhost db-1' >/etc/hosts
 polyraft init shop db-1 >/dev/null
 tar -c -C shop/node-1 . | tar -x -C /etc/polyraft --no-same-owner
 start_node --cacert shop/operator/ca.pem https://db-1:2381/readyz
-install -m 0644 deploy/systemd/backup.env /etc/polyraft
 back_up shop

@@ -11,7 +11,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from checks.rig import use_python_clients
+from tools import use_python_clients
 from cluster import Cluster, require
 from script import MIB, flags, run, say
 

@@ -20,9 +20,9 @@ from pathlib import Path
 
 sys.dont_write_bytecode = True
 
-from checks.rig import Rig, use_python_clients  # noqa: E402
+from checks.rig import Rig  # noqa: E402
 from cluster import Failure  # noqa: E402
-from tools import need  # noqa: E402
+from tools import need, use_python_clients  # noqa: E402
 
 SKIPPED = 77
 # Each check's module, its function there, the programs that it needs, and whether it needs requirements.txt.

@@ -19,12 +19,11 @@ from typing import Any
 
 sys.dont_write_bytecode = True
 
-from checks.rig import use_python_clients  # noqa: E402
 from cluster import Cluster, require, wait_for  # noqa: E402
 from compaction import TOPIC, WAIT_S, write  # noqa: E402
 from ports import free_ports  # noqa: E402
 from script import MIB, flags, percentile, run, say  # noqa: E402
-from tools import KafkaBrokers  # noqa: E402
+from tools import KafkaBrokers, use_python_clients  # noqa: E402
 
 use_python_clients()
 

@@ -17,7 +17,7 @@ from typing import Any
 
 sys.dont_write_bytecode = True
 
-from checks.rig import use_python_clients  # noqa: E402
+from tools import use_python_clients  # noqa: E402
 from cluster import Cluster, require, wait_for  # noqa: E402
 from raw_client import Client, whole_batches  # noqa: E402
 from script import MIB, anonymous_bytes, disk_bytes, flags, mebibytes, run, say  # noqa: E402

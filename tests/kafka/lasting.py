@@ -17,13 +17,12 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 
-from checks.rig import use_python_clients
 from cluster import Cluster, Node, require, wait_for
 from disk import Disk, enter_own_mounts, on_disks
 from faults import conclude
 from raw_client import Client
 from script import MIB, flags, run, say
-from tools import need
+from tools import need, use_python_clients
 from verifiable import Workload
 from writers import Etcdctl, Librdkafka, Writer, member_and_leader
 

@@ -19,7 +19,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
-from checks.rig import use_python_clients
+from tools import use_python_clients
 from cluster import HTTP, Cluster, Node, require
 from limits import limited
 from script import MIB, anonymous_bytes, flags, mebibytes, run, say

@@ -11,7 +11,7 @@ import argparse
 import time
 from pathlib import Path
 
-from checks.rig import use_python_clients
+from tools import use_python_clients
 from cluster import Cluster, require
 from limits import limited
 from raw_client import Client

@@ -46,6 +46,16 @@ def cached(name: str, inputs: Sequence[Path], fill: Callable[[Path], object]) ->
     return folder
 
 
+def use_python_clients() -> None:
+    """Makes the packages of requirements.txt importable."""
+    requirements = HERE / "requirements.txt"
+
+    def install(folder: Path) -> None:
+        subprocess.run([sys.executable, "-m", "pip", "--quiet", "install", "--target", folder, "--requirement", requirements], check=True)
+
+    sys.path.append(str(cached(sys.implementation.cache_tag, [requirements], install)))
+
+
 def jars(name: str, pom: Path) -> Path:
     need("java", "mvn")
 

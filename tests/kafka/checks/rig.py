@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 
 from cluster import PORTS_PER_NODE, Cluster, Failure, require
 from ports import free_ports
-from tools import HERE, KafkaBrokers, cached
+from tools import KafkaBrokers
 
 T = TypeVar("T")
 # The limit of one wait or command.
@@ -127,16 +127,6 @@ def time_limit(seconds: int) -> Iterator[None]:
         yield
     finally:
         signal.alarm(0)
-
-
-def use_python_clients() -> None:
-    """Makes the packages of requirements.txt importable."""
-    requirements = HERE / "requirements.txt"
-
-    def install(folder: Path) -> None:
-        pip("install", "--target", folder, "--requirement", requirements)
-
-    sys.path.append(str(cached(sys.implementation.cache_tag, [requirements], install)))
 
 
 def pip(*arguments: object) -> None:
