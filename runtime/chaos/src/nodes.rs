@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use polyraft_api::admin_client::{Authorized, send};
