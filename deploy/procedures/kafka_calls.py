@@ -20,7 +20,7 @@ VALUES: dict[str, object] = {
     "acks": -1,
     "replica_id": -1,
     "transactional_id": None,
-    "mechanism": "PLAIN",
+    "SaslHandshake.mechanism": "PLAIN",
     "resource_type": TOPIC,
     "resource_pattern_type": LITERAL,
     "operation": READ,
@@ -36,14 +36,14 @@ VALUES: dict[str, object] = {
     "CreateTopics.assignments": [],
     "CreateTopics.configs": [],
     "CreateTopics.num_partitions": 1,
-    "CreateTopics.replication_factor": 3,
+    "CreateTopics.replication_factor": -1,
     "Fetch.forgotten_topics_data": [],
 }
 
 
 def request_classes() -> dict[str, Any]:
     modules = [importlib.import_module(f"kafka.protocol.{name}") for name in ("admin", "consumer", "metadata", "producer", "sasl")]
-    return {name.removesuffix("Request"): it for module in modules for name, it in vars(module).items() if name.endswith("Request")}
+    return {name.removesuffix("Request"): it for module in modules for name, it in vars(module).items() if name.endswith("Request") and hasattr(it, "API_KEY")}
 
 
 def filled(kind: Any, call: str, version: int, topic_id: UUID | None) -> Any:
@@ -97,7 +97,8 @@ class KafkaUser:
             # The same request gets an answer in every other role, so it is well-formed.
             assert self.name is None, f"{call} {version} ends the connection of {self.name}"
             return True
-        return bool(REFUSALS & set(error_codes(answer)))
+        # Before version 3, this answer has no place for an error.
+        return bool(REFUSALS & set(error_codes(answer))) or (call == "DescribeLogDirs" and not answer.results)
 
     def create_topic(self) -> UUID:
         (topic,) = self.ask(filled(request_classes()["CreateTopics"], "CreateTopics", 7, None), 7).topics

@@ -21,12 +21,10 @@ ENOUGH: dict[str, Mapping[str, str]] = {
         "writer": "user read write",
         "self": "user read write own",
         "root": "user read write own root",
-        "operate": "operate",
-        "destroy": "operate destroy",
     },
     "kafka": {NOBODY: "", "guest": "user", "reader": "user see read", "writer": "user see write", "admin": "user see read write admin"},
 }
-ETCD_REFUSALS = ("user name is empty", "permission denied", "invalid auth token")
+ETCD_REFUSALS = ("user name is empty", "permission denied", "authentication stays on", "nodes are changed by `polyraft cluster`")
 # The key `key/1` leads the election `key`, and has the lease 7.
 KEY, ELECTION, LEASE = "a2V5LzE=", "a2V5", 7
 
@@ -71,7 +69,7 @@ def walk_admin() -> None:
 
 def etcd_tokens() -> dict[str, str]:
     """Makes a user for each role, and signs in."""
-    tokens = {NOBODY: "", "operate": secret("tokens/operate"), "destroy": secret("tokens/destroy")}
+    tokens = {NOBODY: ""}
     for user, kind in {"guest": None, "reader": "read", "writer": "readwrite", "self": "readwrite", "root": None}.items():
         if user != "root":
             works(f"etcdctl user add {user} --interactive=false < {OPERATOR}/passwords/etcd-root")
