@@ -27,6 +27,9 @@ pub struct Command {
     /// From cluster version 12 on. A range of a transaction that has one is not scanned for its count.
     #[prost(message, repeated, tag = "27")]
     pub counts: ::prost::alloc::vec::Vec<Count>,
+    /// From cluster version 15 on. With it, a keyspace without authentication refuses the command.
+    #[prost(bool, tag = "29")]
+    pub needs_auth: bool,
     #[prost(
         oneof = "command::Kind",
         tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 28"
@@ -166,6 +169,9 @@ pub struct Query {
     pub proof: ::core::option::Option<TokenProof>,
     #[prost(enumeration = "Access", tag = "24")]
     pub access: i32,
+    /// As in a command. Earlier versions ignore it.
+    #[prost(bool, tag = "25")]
+    pub needs_auth: bool,
     #[prost(
         oneof = "query::Kind",
         tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18"
@@ -587,6 +593,7 @@ pub enum Refusal {
     TooManyRows = 27,
     KeyNeedsUpgrade = 28,
     RoleTooLarge = 29,
+    NoAuthYet = 30,
 }
 impl Refusal {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -625,6 +632,7 @@ impl Refusal {
             Self::TooManyRows => "REFUSAL_TOO_MANY_ROWS",
             Self::KeyNeedsUpgrade => "REFUSAL_KEY_NEEDS_UPGRADE",
             Self::RoleTooLarge => "REFUSAL_ROLE_TOO_LARGE",
+            Self::NoAuthYet => "REFUSAL_NO_AUTH_YET",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -660,6 +668,7 @@ impl Refusal {
             "REFUSAL_TOO_MANY_ROWS" => Some(Self::TooManyRows),
             "REFUSAL_KEY_NEEDS_UPGRADE" => Some(Self::KeyNeedsUpgrade),
             "REFUSAL_ROLE_TOO_LARGE" => Some(Self::RoleTooLarge),
+            "REFUSAL_NO_AUTH_YET" => Some(Self::NoAuthYet),
             _ => None,
         }
     }

@@ -85,6 +85,14 @@ pub enum ChaosError {
     /// The cluster does not serve, before anything was done to it.
     #[error("the cluster does not serve: {0}")]
     NotServing(Violation),
+    /// A node of the attached cluster does not give its status.
+    #[error("the admin interface at {admin} does not answer")]
+    CannotAttach {
+        /// Its admin interface.
+        admin: SocketAddr,
+        /// Why.
+        source: AdminError,
+    },
     /// A node of the attached cluster does not inject faults for this token.
     #[error("the node at {admin} takes no faults: start it with --chaos, and give its token")]
     TakesNoFaults {
@@ -229,6 +237,9 @@ impl Stage {
         }
         let (mut nodes, token) = (Vec::new(), token.unwrap_or_default());
         for (admin, client) in &attached.addresses {
+            let request = Authorized { method: "GET", path: "/status", token: &token, body: "" };
+            let status = send(&crate::nodes::admin_url(*admin), request).await;
+            status.map_err(|source| ChaosError::CannotAttach { admin: *admin, source })?;
             let report = report(*admin, &token).await.ok_or(ChaosError::Unreachable(*admin))?;
             if scenario.needs_injection() {
                 let request =

@@ -67,7 +67,7 @@ pub struct BackupOptions {
     /// Is told how far it is.
     pub progress: ProgressHook,
     /// Encrypts the groups' data. The manifest and the registry stay readable, with all names, sizes and topics' settings and metadata.
-    /// Needs cluster version 15. A folder whose last backup is encrypted takes no plain one. Default: none.
+    /// Needs cluster version 15. A folder that has had an encrypted backup takes no plain one. Default: none.
     pub encryption: Option<Arc<dyn Encrypt>>,
 }
 

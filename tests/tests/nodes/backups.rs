@@ -568,7 +568,11 @@ async fn an_encrypted_backup_is_linked_and_checked_without_its_key_and_restored_
         last = take(Some(key)).await.unwrap();
         assert_eq!(last.manifest.groups[0].is_unchanged, is_linked, "key {key}");
     }
-    assert!(take(None).await.unwrap_err().to_string().contains("its last backup is encrypted"));
+    let (manifest, aside) = (last.dir.join("manifest.json"), last.dir.join("aside"));
+    for (from, to) in [(&manifest, &aside), (&aside, &manifest)] {
+        fs::rename(from, to).unwrap();
+        assert!(take(None).await.unwrap_err().to_string().contains("is for encrypted backups"));
+    }
     let file = last.dir.join(format!("{}.chunks", last.manifest.groups[0].group));
     let mut bytes = fs::read(&file).unwrap();
     assert!(!bytes.windows(8).any(|it| it == b"a secret"));

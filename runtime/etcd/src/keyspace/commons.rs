@@ -27,6 +27,8 @@ pub(crate) const WITH_PACED_SWEEPS: u32 = 5;
 pub(crate) const WITH_COUNTS: u32 = 12;
 /// The one from which they renew tokens: see `Command::renew_token`.
 pub(super) const WITH_RENEWALS: u32 = 15;
+/// The one from which they can need authentication: see `Command::needs_auth`.
+pub(super) const WITH_CLOSED_KEYSPACES: u32 = 15;
 
 /// What the keyspaces of one node share.
 pub(crate) struct Commons {

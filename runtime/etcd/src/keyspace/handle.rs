@@ -50,6 +50,8 @@ pub(crate) struct Caller {
     pub user: String,
     /// Set if the token is one of the admin interface.
     pub admin: Option<AccessRole>,
+    /// Whether it is to be refused by a keyspace without authentication.
+    pub needs_auth: bool,
 }
 
 impl KeyspaceHandle {
@@ -105,7 +107,7 @@ impl KeyspaceHandle {
         slice: Option<Slice>,
         source: Source,
     ) -> impl Future<Output = Result<Part, Status>> {
-        let Caller { token, proof, user: certified_user, .. } = self.caller.clone();
+        let Caller { token, proof, user: certified_user, needs_auth, .. } = self.caller.clone();
         // A replica without a leader may have missed the removal of this user, or of a permission.
         let has_user = !token.is_empty() || proof.is_some() || !certified_user.is_empty();
         let needs_permission = match query {
@@ -124,7 +126,8 @@ impl KeyspaceHandle {
             && !Mutation::UsersNeverAge.is_on();
         let source = if needs_leader { Source::Latest } else { source };
         let (kind, access) = (Some(query), access.into());
-        let query = Query { kind, token, proof, certified_user, slice, access }.encode_to_vec();
+        let query =
+            Query { kind, token, proof, certified_user, slice, access, needs_auth }.encode_to_vec();
         async move {
             let read = pin!(async {
                 match source {

@@ -7,7 +7,7 @@ use polyraft::ProposeError;
 use prost::Message;
 use tonic::{Code, Status};
 
-use super::commons::{WITH_COUNTS, WITH_PACED_SWEEPS};
+use super::commons::{WITH_CLOSED_KEYSPACES, WITH_COUNTS, WITH_PACED_SWEEPS};
 use super::handle::{Caller, KeyspaceHandle, accepted, decoded, mismatched};
 use super::{additions, deletions, reads};
 use crate::limits::room::{Room, SMALL_BYTES, Stop};
@@ -189,6 +189,7 @@ impl KeyspaceHandle {
             is_version_4,
             is_version_5,
             counts: Vec::new(),
+            needs_auth: self.caller.needs_auth && self.commons.version() >= WITH_CLOSED_KEYSPACES,
         })
     }
 

@@ -89,6 +89,7 @@ fn of_limit(refusal: Refusal) -> Status {
         Refusal::NameTooLong => {
             Status::invalid_argument("polyraft: names of users and roles have at most 400 bytes")
         }
+        Refusal::NoAuthYet => Status::unavailable("polyraft: the keyspace has no authentication yet"),
         Refusal::RoleTooLarge => Status::invalid_argument("polyraft: a role or a user has at most 16 MiB"),
         Refusal::KeyTooLong => Status::invalid_argument(format!(
             "polyraft: a key may have at most {} bytes, a run of up to 127 zeros counted as two; 465 until every node runs this version",

@@ -126,14 +126,15 @@ impl StateMachine for Keyspace {
     fn query(&self, state: &dyn State, query: &[u8]) -> Result<Bytes, ApplyError> {
         let query = Query::decode(query)
             .map_err(|error| ApplyError::Decode { what: format!("a query: {error}") })?;
-        let (access, Query { kind, token, certified_user, slice, proof, .. }) =
+        let (access, Query { kind, token, certified_user, slice, proof, needs_auth, .. }) =
             (query.access(), query);
         let kind =
             kind.ok_or_else(|| ApplyError::Decode { what: "a query of unknown kind".into() })?;
         let budget = if slice.is_some() { Budget::of_slice() } else { Budget::within(None) };
         let (revision, compacted) = (self.revision, self.compacted);
         let reader = Reader { state, revision, compacted, budget: &budget, answers: true };
-        let caller = Caller { token: &token, proof: proof.as_ref(), user: &certified_user };
+        let caller =
+            Caller { token: &token, proof: proof.as_ref(), user: &certified_user, needs_auth };
         let answer = self.check_query(state, (caller, access), &kind, slice.as_ref());
         match answer.and_then(|()| self.answer_slice(&reader, &kind, slice.as_ref())) {
             Ok((kind, rest)) => {
@@ -178,8 +179,9 @@ impl Keyspace {
         let kind = command.kind.as_ref();
         let kind =
             kind.ok_or_else(|| ApplyError::Decode { what: "a command of unknown kind".into() })?;
-        let proof = command.proof.as_ref();
-        let caller = Caller { token: &command.token, proof, user: &command.certified_user };
+        let (proof, needs_auth) = (command.proof.as_ref(), command.needs_auth);
+        let caller =
+            Caller { token: &command.token, proof, user: &command.certified_user, needs_auth };
         let checked = self.check_command(state, caller, context.time_ms, kind);
         let budget = Budget::within(command.limits);
         let carried_out = checked.and_then(|()| match kind {
@@ -229,7 +231,7 @@ impl Keyspace {
         command: &CommandKind,
     ) -> Result<(), Refused> {
         if !self.auth.is_enabled() {
-            return Ok(());
+            return caller.check_without_auth();
         }
         self.auth.check(state, caller, now_ms, &auth::of_command(command))
     }
@@ -242,7 +244,7 @@ impl Keyspace {
         slice: Option<&Slice>,
     ) -> Result<(), Refused> {
         if !self.auth.is_enabled() {
-            return Ok(());
+            return caller.check_without_auth();
         }
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let needs = match access {

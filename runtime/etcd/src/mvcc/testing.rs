@@ -122,6 +122,7 @@ impl Store {
             is_version_4: !self.is_old,
             is_version_5: !self.is_old,
             counts: self.counts.clone(),
+            needs_auth: false,
         };
         let command = command.encode_to_vec();
         self.state.1.clear();
@@ -163,7 +164,8 @@ impl Store {
     pub fn ask(&self, kind: QueryKind, slice: Option<Slice>) -> Bytes {
         let (token, certified_user) = (self.token.clone(), self.user.clone());
         let proof = self.proof.clone();
-        let query = Query { kind: Some(kind), token, certified_user, slice, proof, access: 0 };
+        let query =
+            Query { kind: Some(kind), token, certified_user, slice, proof, ..Query::default() };
         self.keyspace.query(&self.state, &query.encode_to_vec()).unwrap()
     }
 

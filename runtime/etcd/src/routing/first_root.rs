@@ -4,7 +4,8 @@
 //! request → seen with authentication since its last election or restore? ─no→ add root, enable ─→ served as usual
 //! ```
 //!
-//! Promise: no request reaches a replica that has not applied that. A keyspace that has authentication is not changed.
+//! Promise: a keyspace that has authentication is not changed. One that loses it, by a restore, refuses the requests and streams
+//! that were let through before: they carry `needs_auth`.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -19,11 +20,12 @@ use tonic::Status;
 
 use crate::auth::tokens::{hash, imported};
 use crate::keyspace::handle::KeyspaceHandle;
+use crate::limits::statuses;
 use crate::messages::etcdserverpb::{
     AuthRoleAddRequest, AuthUserDeleteRequest, AuthUserGrantRoleRequest,
 };
 use crate::messages::keyspace::command::Kind as CommandKind;
-use crate::messages::keyspace::{Access, AddUser, EnableAuth};
+use crate::messages::keyspace::{Access, AddUser, EnableAuth, Refusal};
 use crate::mvcc::auth::ROOT;
 
 /// The name by which log filters know this module.
@@ -94,7 +96,7 @@ impl FirstRoot {
             tracing::info!(target: LOG_TARGET, keyspace = %name, "authentication is enabled, with the root of server.root_hash_file");
         }
         if !is_enabled(false).await? || !is_enabled(true).await? {
-            return Err(Status::unavailable("polyraft: the keyspace has no authentication yet"));
+            return Err(statuses::of_refusal(Refusal::NoAuthYet));
         }
         if awaits_restore(keyspace) {
             return Ok(());

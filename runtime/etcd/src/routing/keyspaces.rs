@@ -361,6 +361,7 @@ impl Keyspaces {
             }
             Box::pin(root.close(&self.own(keyspace.group.clone()))).await?;
         }
+        keyspace.caller.needs_auth = self.first_root.is_some();
         if !keyspace.caller.token.is_empty() && self.commons.has_proofs() {
             Box::pin(keyspace.check_token()).await?;
         }

@@ -126,7 +126,7 @@ impl Measurement {
         let records = tally.by_topic.values().copied().fold(0, u64::saturating_add);
         let has_grown = before.is_some_and(|it| !it.lag.is_partial && records > it.lag.records);
         let grew_at = has_grown.then(Instant::now).or(before.and_then(|it| it.grew_at));
-        let is_behind = match has_members {
+        let is_stuck = match has_members {
             true => {
                 before.is_some_and(|it| tally.position.saturating_sub(it.position) < it.lag.records)
             }
@@ -135,8 +135,10 @@ impl Measurement {
         let largest = tally.by_topic.iter().max_by_key(|(_, records)| **records);
         let mut lag = console::Lag::default();
         lag.records = records;
-        lag.is_partial = tally.is_partial;
-        lag.is_lagging = is_behind && records >= LAGGING_RECORDS;
+        let is_uncommitted = |topic| !tally.by_topic.contains_key(topic);
+        lag.is_partial = tally.is_partial || tally.subscribed.iter().flatten().any(is_uncommitted);
+        lag.is_behind = records >= LAGGING_RECORDS;
+        lag.is_lagging = is_stuck && lag.is_behind;
         lag.topic = largest.map(|(topic, _)| topic.clone()).unwrap_or_default();
         lag.other_topics = tally.by_topic.len().saturating_sub(1);
         Self { lag, has_members, position: tally.position, grew_at }
@@ -225,6 +227,12 @@ mod tests {
             last.insert(measurement).lag.is_lagging
         };
         samples.iter().map(verdict).collect()
+    }
+
+    #[test]
+    fn the_lag_of_a_topic_without_a_commit_is_not_known() {
+        let tally = Tally { subscribed: Some(["t".into()].into()), ..Tally::default() };
+        assert!(Measurement::of(&tally, true, None).lag.is_partial);
     }
 
     #[tokio::test]

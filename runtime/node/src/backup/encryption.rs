@@ -1,7 +1,7 @@
 //! Encryption of the groups' files. The cipher is the caller's; `polyraft` has age.
 //!
 //! ```text
-//! a file: frame, frame, …      a frame: u32 CRC-32C of the rest | u32 plain bytes | u32 encrypted bytes | those bytes
+//! a file: frame, frame, …      a frame: u32 CRC-32C of its place and the rest | u32 plain bytes | u32 encrypted bytes | those bytes
 //! ```
 //!
 //! Promise: a backup is taken, continued, linked and checked for damage without the private key, and no plain byte of a
@@ -54,8 +54,41 @@ pub(super) fn fingerprint(encryption: &dyn Encrypt) -> u32 {
     crc::of(encryption.recipients().join("\n").as_bytes())
 }
 
+/// Where a frame belongs. Its checksum covers this, so one in the wrong place is found without the key.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Place {
+    /// The manifest has a checksum of that whole file.
+    Rows,
+    /// From this plain byte of a state file on.
+    Part { group: u64, file: u64, offset: u64 },
+}
+
+impl Place {
+    fn after(self, bytes: usize) -> Self {
+        match self {
+            Self::Rows => self,
+            Self::Part { group, file, offset } => {
+                Self::Part { group, file, offset: offset + bytes as u64 }
+            }
+        }
+    }
+
+    fn crc(self) -> u32 {
+        match self {
+            Self::Rows => crc::of(&[]),
+            Self::Part { group, file, offset } => {
+                crc::of(&[group, file, offset].map(u64::to_le_bytes).concat())
+            }
+        }
+    }
+}
+
 /// What a file gets for these bytes.
-pub(super) fn frames(encryption: &dyn Encrypt, plain: &[u8]) -> io::Result<Vec<u8>> {
+pub(super) fn frames(
+    encryption: &dyn Encrypt,
+    mut place: Place,
+    plain: &[u8],
+) -> io::Result<Vec<u8>> {
     let mut frames = Vec::with_capacity(plain.len() + 1_024);
     for plain in plain.chunks(PLAIN_BYTES_MAX) {
         let encrypted = encryption.encrypt(plain)?;
@@ -63,7 +96,8 @@ pub(super) fn frames(encryption: &dyn Encrypt, plain: &[u8]) -> io::Result<Vec<u
             return Err(io::Error::other("an encrypted message has more than 2 MiB"));
         }
         let lengths = [plain.len(), encrypted.len()].map(|it| (it as u32).to_le_bytes()).concat();
-        frames.extend(crc::append(crc::of(&lengths), &encrypted).to_le_bytes());
+        frames.extend(crc::append(crc::append(place.crc(), &lengths), &encrypted).to_le_bytes());
+        place = place.after(plain.len());
         frames.extend(lengths);
         frames.extend(encrypted);
     }
@@ -74,14 +108,18 @@ pub(super) fn frames(encryption: &dyn Encrypt, plain: &[u8]) -> io::Result<Vec<u
 pub(super) struct Frame(pub Vec<u8>);
 
 impl Frame {
-    pub fn read(file: &mut File, path: &Path) -> Result<Self, BackupError> {
+    pub fn read(file: &mut File, path: &Path, place: Place) -> Result<Self, BackupError> {
         let mut frame = Self(vec![0; HEAD_BYTES]);
         read_exact(file, path, &mut frame.0)?;
         let broken = || damaged(path, "an encrypted part does not match its checksum");
         let length = Some(frame.number(2) as usize).filter(|it| *it <= ENCRYPTED_BYTES_MAX);
         frame.0.resize(HEAD_BYTES + length.ok_or_else(broken)?, 0);
         read_exact(file, path, &mut frame.0[HEAD_BYTES..])?;
-        if crc::of(&frame.0[4..]) == frame.number(0) { Ok(frame) } else { Err(broken()) }
+        if crc::append(place.crc(), &frame.0[4..]) == frame.number(0) {
+            Ok(frame)
+        } else {
+            Err(broken())
+        }
     }
 
     pub fn plain_bytes(&self) -> u64 {

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! DIR/lock
+//! DIR/encrypted           empty; there once an encrypted backup has begun
 //! DIR/20261229T030000Z/   manifest.json, registry, the groups' files
 //! DIR/unfinished/         the same without a manifest; `progress` has a line for each pass that is done
 //! ```
@@ -27,6 +28,7 @@ use super::transfer::WITHOUT_REGISTRY;
 use super::{Backup, BackupError, Encrypt, Manifest, SavedGroup, manifest};
 
 const UNFINISHED: &str = "unfinished";
+const ENCRYPTED_FILE: &str = "encrypted";
 const PROGRESS_FILE: &str = "progress";
 /// A backup that was just cancelled keeps the lock until its last write has ended.
 const LOCK_PAUSE: Duration = Duration::from_millis(50);
@@ -123,8 +125,12 @@ impl Unfinished {
         }
         let earlier = earlier(above, cluster)?;
         check_continued(above, registry)?;
-        if encryption.is_none() && earlier.values().any(|(_, it)| it.is_encrypted()) {
-            let why = "its last backup is encrypted, and this one would not be: give a public key, or name another folder";
+        // The mark also stands for a backup that is unfinished or unreadable.
+        let mark = above.join(ENCRYPTED_FILE);
+        if encryption.is_some() {
+            files::write(&mark, &[])?;
+        } else if mark.is_file() || earlier.values().any(|(_, it)| it.is_encrypted()) {
+            let why = "it is for encrypted backups, and this one would be plain: give a public key, or name another folder";
             return Err(unfit(above, why));
         }
         let path = above.join("lock");

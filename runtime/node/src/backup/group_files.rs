@@ -22,7 +22,7 @@ use polyraft_core::maintenance::frames::{self, Decoder};
 use polyraft_core::ports::files::{BLOCK_BYTES, FileEnd, file_of, piece_key, piece_of};
 use polyraft_core::ports::{Chunk, Cut};
 
-use super::encryption::{self, Encrypt, Frame, Key, read_exact};
+use super::encryption::{self, Encrypt, Frame, Key, Place, read_exact};
 use super::files::{self, SYNC_BYTES, damaged, failed};
 use super::manifest::Part;
 use super::{BackupError, SavedGroup};
@@ -87,7 +87,7 @@ impl Writer {
             return Ok(());
         }
         let frame = frames::encode(chunk);
-        let frame = self.stored(&frame)?;
+        let frame = self.stored(Place::Rows, &frame)?;
         self.saved.bytes += frame.len() as u64;
         self.saved.crc32c = crc::append(self.saved.crc32c, &frame);
         self.append(chunks_path(&self.dir, self.saved.group), &frame)
@@ -113,12 +113,13 @@ impl Writer {
             self.own.insert(path.clone());
         }
         ends.push((end.stored, end.crc));
-        self.append(path, &self.stored(piece)?)
+        let place = Place::Part { group: self.saved.group, file, offset };
+        self.append(path, &self.stored(place, piece)?)
     }
 
-    fn stored<'a>(&self, plain: &'a [u8]) -> Result<Cow<'a, [u8]>, BackupError> {
+    fn stored<'a>(&self, place: Place, plain: &'a [u8]) -> Result<Cow<'a, [u8]>, BackupError> {
         let Some(encryption) = &self.encryption else { return Ok(plain.into()) };
-        encryption::frames(&**encryption, plain).map(Cow::from).map_err(failed(&self.dir))
+        encryption::frames(&**encryption, place, plain).map(Cow::from).map_err(failed(&self.dir))
     }
 
     /// Opens the file each time: thousands of groups wait for their next pass.
@@ -200,7 +201,7 @@ impl Rows {
             read_exact(&mut self.file, &self.path, &mut part)?;
             return self.count(&part).map(|()| part);
         }
-        let frame = Frame::read(&mut self.file, &self.path)?;
+        let frame = Frame::read(&mut self.file, &self.path, Place::Rows)?;
         self.count(&frame.0)?;
         self.key.as_ref().map_or(Ok(Vec::new()), |key| frame.decrypt(&**key, &self.path))
     }
@@ -217,7 +218,12 @@ impl Rows {
 }
 
 /// A part's bytes, as chunks. Its file may be longer, after an interrupted backup. It has a `key` only if it is encrypted.
-fn pieces(path: PathBuf, part: Part, key: Key) -> impl Iterator<Item = Result<Chunk, BackupError>> {
+fn pieces(
+    path: PathBuf,
+    group: u64,
+    part: Part,
+    key: Key,
+) -> impl Iterator<Item = Result<Chunk, BackupError>> {
     let (mut reached, mut file, mut decrypted) = (part.start, None, Vec::new());
     let mut read = move || {
         let from = reached.stored;
@@ -233,7 +239,12 @@ fn pieces(path: PathBuf, part: Part, key: Key) -> impl Iterator<Item = Result<Ch
         let piece = match &key {
             Some(key) => {
                 while decrypted.len() < length {
-                    decrypted.extend(Frame::read(file, &path)?.decrypt(&**key, &path)?);
+                    let place = Place::Part {
+                        group,
+                        file: part.file,
+                        offset: from + decrypted.len() as u64,
+                    };
+                    decrypted.extend(Frame::read(file, &path, place)?.decrypt(&**key, &path)?);
                 }
                 let rest = decrypted.split_off(length);
                 std::mem::replace(&mut decrypted, rest)
@@ -261,8 +272,9 @@ pub(super) fn snapshot(
     assert!(key.is_some() || !saved.is_encrypted(), "{:?} needs a key", saved.title);
     let of_parts = key.clone().filter(|_| saved.is_encrypted());
     let parts = Vec::from_iter(saved.parts().map(|it| (part_path(&dir, saved.group, &it), it)));
+    let group = saved.group;
     let mut pieces =
-        parts.into_iter().flat_map(move |(path, part)| pieces(path, part, of_parts.clone()));
+        parts.into_iter().flat_map(move |(path, part)| pieces(path, group, part, of_parts.clone()));
     let (mut rows, mut has_rows) = (None, true);
     let mut next = move || {
         let rows = match &mut rows {
@@ -318,17 +330,55 @@ pub(super) fn check_part(
     let path = part_path(dir, saved.group, &part);
     if !saved.is_encrypted() || key.is_some() {
         let key = key.clone().filter(|_| saved.is_encrypted());
-        return pieces(path, part, key).try_for_each(|piece| piece.map(drop));
+        return pieces(path, saved.group, part, key).try_for_each(|piece| piece.map(drop));
     }
     let (mut file, mut reached) = (files::open(&path)?, part.start.stored);
     while reached < part.end.stored {
-        reached += Frame::read(&mut file, &path)?.plain_bytes();
+        let place = Place::Part { group: saved.group, file: part.file, offset: reached };
+        reached += Frame::read(&mut file, &path, place)?.plain_bytes();
     }
-    Ok(())
+    match reached == part.end.stored {
+        true => Ok(()),
+        false => Err(damaged(&path, "it does not end where the manifest says")),
+    }
 }
 
 /// Checks all files of a group.
 pub(super) fn check(dir: &Path, saved: &SavedGroup, key: &Key) -> Result<(), BackupError> {
     check_rows(dir, saved, key)?;
     saved.parts().try_for_each(|part| check_part(dir, saved, part, key))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Debug)]
+    struct Reversal;
+
+    impl Encrypt for Reversal {
+        fn recipients(&self) -> Vec<String> {
+            vec!["anybody".into()]
+        }
+
+        fn encrypt(&self, plain: &[u8]) -> std::io::Result<Vec<u8>> {
+            Ok(plain.iter().rev().copied().collect())
+        }
+    }
+
+    #[test]
+    fn an_encrypted_part_in_the_place_of_another_is_found_without_the_key() {
+        let dir = tempfile::tempdir().unwrap();
+        let saved = SavedGroup { encrypted_to: Some(1), ..SavedGroup::default() };
+        let mut writer = Writer::new(dir.path().into(), saved, true, Some(Arc::new(Reversal)));
+        for file in [1, 2] {
+            writer.add_piece((file, 0), &vec![file as u8; 3 << 20]).unwrap();
+        }
+        let (dir, saved) = (dir.path(), &writer.saved);
+        let [first, second] = Vec::from_iter(saved.parts()).try_into().unwrap();
+        check_part(dir, saved, second, &None).unwrap();
+        let [from, to] = [first, second].map(|part| part_path(dir, saved.group, &part));
+        std::fs::copy(from, to).unwrap();
+        assert!(matches!(check_part(dir, saved, second, &None), Err(BackupError::Damaged { .. })));
+    }
 }

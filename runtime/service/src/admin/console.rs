@@ -45,7 +45,9 @@ use crate::admin::cluster_routes::Answer;
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The same for each group, where that is longer.
 const INTERVAL_PER_GROUP: Duration = Duration::from_micros(300);
-/// A snapshot that is older than its interval by this much is not shown: the request waits for the next.
+/// Beyond the interval, a snapshot that nobody has asked for is dropped after this: a first look waits for a new one.
+const UNWANTED_MAX: Duration = Duration::from_secs(1);
+/// While the next is being taken, a snapshot is shown for this long beyond its interval. Then requests wait.
 const OVERDUE_MAX: Duration = Duration::from_secs(6);
 /// Longest such wait.
 const WAIT_MAX: Duration = Duration::from_secs(9);
@@ -78,7 +80,10 @@ impl Console {
     async fn take_snapshots(&self) -> Infallible {
         let mut history = History::default();
         loop {
-            self.is_wanted.notified().await;
+            if timeout(UNWANTED_MAX, self.is_wanted.notified()).await.is_err() {
+                self.latest.send_replace(None);
+                self.is_wanted.notified().await;
+            }
             let snapshot = Snapshot::take(&self.node, &mut history).await.map(Arc::new);
             let pause = snapshot.as_deref().map_or(INTERVAL, interval);
             self.latest.send_replace(snapshot);

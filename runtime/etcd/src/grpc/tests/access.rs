@@ -5,14 +5,20 @@ use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use prost::Message;
 use serde_json::json;
+use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 
 use super::api::{Lone, settings_with};
 use super::streams::serving;
 use super::wire::post;
 use crate::gateway::calls::{CALLS, DESCRIPTORS};
-use crate::messages::etcdserverpb::RangeRequest;
 use crate::messages::etcdserverpb::kv_client::KvClient;
+use crate::messages::etcdserverpb::watch_client::WatchClient;
+use crate::messages::etcdserverpb::watch_request::RequestUnion;
+use crate::messages::etcdserverpb::{RangeRequest, WatchRequest};
+use crate::messages::keyspace::Command;
+use crate::messages::keyspace::command::Kind as CommandKind;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 /// The needs of the table, and the least user that meets each.
@@ -261,12 +267,40 @@ async fn a_user_reaches_its_keyspace_while_that_has_no_authentication() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn with_a_first_root_none_of_many_first_requests_finds_a_keyspace_open() {
+async fn with_first_root() -> Lone {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("hash");
     std::fs::write(&file, format!("\u{feff}{}\r\n", crate::FirstRoot::hash_of("pw"))).unwrap();
-    let node = Lone::start_as(1, settings_with(|it| it.root_hash_file = Some(file))).await;
+    Lone::start_as(1, settings_with(|it| it.root_hash_file = Some(file))).await
+}
+
+/// Method: authentication is switched off behind the server's back, as by the restore of a backup without it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_keyspace_that_loses_its_authentication_refuses_the_streams_and_requests_from_before() {
+    let (node, until) = (with_first_root().await, Instant::now() + DEADLINE);
+    while sign_in(&node, "root", "pw").await.is_none()
+        || node.instance.node().cluster_version() < 15
+    {
+        assert!(Instant::now() < until, "root cannot sign in");
+    }
+    let (requests, sent) = tokio::sync::mpsc::channel(1);
+    let mut client = WatchClient::new(node.channel().await);
+    let mut stream = client.watch(ReceiverStream::new(sent)).await.unwrap().into_inner();
+
+    let kind = Some(CommandKind::DisableAuth(Default::default()));
+    let disable = Command { kind, certified_user: "root".into(), ..Command::default() };
+    node.instance.node().group("default").unwrap().propose(disable.encode_to_vec()).await.unwrap();
+
+    let request_union = Some(RequestUnion::CreateRequest(Default::default()));
+    requests.send(WatchRequest { request_union }).await.unwrap();
+    assert!(stream.message().await.unwrap_err().message().contains("no authentication yet"));
+    let put = ask(&node, "", "kv/put", json!({ "key": "YQ==" })).await;
+    assert!(!put.starts_with("HTTP/1.1 200"), "{put}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_a_first_root_none_of_many_first_requests_finds_a_keyspace_open() {
+    let node = with_first_root().await;
     let until = Instant::now() + DEADLINE;
     let put = async || loop {
         let answer = ask(&node, "", "kv/put", json!({ "key": "YQ==" })).await;

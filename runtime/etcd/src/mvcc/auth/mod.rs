@@ -50,12 +50,19 @@ pub(super) struct Caller<'a> {
     pub proof: Option<&'a TokenProof>,
     /// The user in its certificate; empty without one.
     pub user: &'a str,
+    /// Whether it is refused while authentication is off.
+    pub needs_auth: bool,
 }
 
 impl Caller<'_> {
     /// Whether it shows a token, valid or not.
     pub fn has_token(&self) -> bool {
         !self.token.is_empty() || self.proof.is_some()
+    }
+
+    /// The only check while authentication is off.
+    pub fn check_without_auth(&self) -> Result<(), Refused> {
+        if self.needs_auth { Err(Refusal::NoAuthYet.into()) } else { Ok(()) }
     }
 }
 

@@ -178,7 +178,8 @@ fn verify(dir: PathBuf, json: bool, identity: Option<PathBuf>) -> Result<(), Com
     let recipients =
         lines(verified.manifest.recipients.iter().map(|it| it.escape_debug().to_string()));
     match identity {
-        _ if recipients.is_empty() => {}
+        Some(_) if recipients.is_empty() => print("it is NOT encrypted: anybody can read it\n")?,
+        None if recipients.is_empty() => {}
         Some(_) => print("the key decrypts all of it\n")?,
         None => print(&format!(
             "it was not decrypted: --identity does that, with the private key of one of these:{recipients}\n"

@@ -73,8 +73,10 @@ pub struct ConsumerGroup {
 pub struct Lag {
     /// Records that it has yet to commit.
     pub records: u64,
-    /// Whether some partition has not answered, so that they may be more.
+    /// Whether some partition has not answered, or some topic has no commit, so that they may be more.
     pub is_partial: bool,
+    /// Whether they are many.
+    pub is_behind: bool,
     /// Whether an operator should look at it.
     pub is_lagging: bool,
     /// The topic with most of these records; empty if it has committed nothing.

@@ -297,6 +297,9 @@ fn consumer_row(node: u64, group: &ConsumerGroup) -> Row {
         (true, 0) => (Level::Warning, "lagging, no members"),
         (true, _) => (Level::Warning, "lagging"),
         _ if is_rebalancing => (Level::Note, "rebalancing"),
+        (false, 0) if lag.as_ref().is_some_and(|it| it.is_behind) => {
+            (Level::Note, "behind, no members")
+        }
         (false, 0) => (Level::Good, "no members"),
         _ => (Level::Good, "stable"),
     };
