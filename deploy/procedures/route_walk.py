@@ -63,7 +63,7 @@ def walk_admin() -> None:
         status, _ = request(ADMIN_PORT, row.method, re.sub(r"{.*?}", "x", row.path), bearer(token), "[" if row.method == "POST" else "")
         return status == (404 if row.needs == "absent" else 403 if token else 401)
 
-    served = found(r'\.route\(\s*"([^"]*)"', "service/src/admin.rs", "service/src/admin/**/*.rs", "kafka/src/user_routes.rs")
+    served = found(r'\.route\(\s*"([^"]*)"', "service/src/admin.rs", "service/src/admin/**/*.rs", "kafka/src/user_routes.rs", "etcd/src/admin_routes.rs")
     walk(rows_of("admin"), served, is_refused)
 
 
@@ -113,7 +113,7 @@ def walk_etcd() -> None:
         return any(refusal in answer for refusal in ETCD_REFUSALS)
 
     probes = found(r'\("(/\w+)", [A-Z]+\)', "etcd/src/http/probes.rs")
-    routes = found(r'\.route\(\s*"(/[^v][^"]*|/version)"', "etcd/src/**/*.rs") | probes | {f"{probe}/{{check}}" for probe in probes}
+    routes = found(r'\.route\(\s*"(/[^v][^"]*|/version)"', "etcd/src/*/**/*.rs", "etcd/src/client_port.rs") | probes | {f"{probe}/{{check}}" for probe in probes}
     walk(rows_of("etcd"), routes | found(r"rpc (\w+)\(", "api/proto/**/*.proto"), is_refused)
 
 

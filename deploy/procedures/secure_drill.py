@@ -99,9 +99,11 @@ def secure_cluster(operator: Operator, _: int) -> None:
         (HOME / name).write_text(f'#!/bin/sh\nexec {shlex.join(java_tool(main_class, []))} "$@"\n')
         (HOME / name).chmod(0o755)
     machines = {node: operator.machines.new() for node in (1, 2, 3, 4)}
+    spare = operator.machines.new()
     operator.run("A secure cluster")
     operator.run("A secure cluster", 2)
     operator.run("Users for applications")
+    is_refused("polyraft topic create __consumer_offsets", "is reserved")
     check_keyspaces()
     check_kafka_users()
     check_roles()
@@ -117,9 +119,16 @@ def secure_cluster(operator: Operator, _: int) -> None:
     operator.run("The files of init")
     wait_for("the new certificate", lambda: ssl.get_server_certificate(("db-1", 9092)) != served)
     operator.run("A secure cluster", 3)
-    works("ETCDCTL_ENDPOINTS=https://db-4:2379 etcdctl get hello", "world")
-    works("kcat -b db-4:9092 -C -e -t greetings", "hello")
-    operator.host = machines
+    operator.run("The files of init", 2)
+    works("ETCDCTL_ENDPOINTS=https://db-5:2379 etcdctl get hello", "world")
+    works("kcat -b db-5:9092 -C -e -t greetings", "hello")
+    works("kcat -L", "db-5:9092")
+
+    works("etcdctl user passwd root --interactive=false < orders.password")
+    is_refused("etcdctl get hello", "authentication failed")
+    operator.run("Lost or leaked passwords")
+    works("etcdctl get hello", "world")
+    operator.host = machines | {4: spare}
     check_logs(operator)
     # The checks after a drill have neither TLS nor users.
     operator.host = {}

@@ -7,6 +7,7 @@
 //!
 //! | module | content |
 //! |---|---|
+//! | `admin_routes` | a new password for root, over the admin interface |
 //! | `gateway` | JSON and WebSockets, translated to gRPC calls |
 //! | `http` | health, probes, version and metrics over plain HTTP |
 //! | `grpc` | etcd's services, and the routes to them |
@@ -25,6 +26,7 @@
 // They panic where nobody reads: see `polyraft_service::process::output`.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
+mod admin_routes;
 mod auth;
 pub mod auto_compaction;
 mod background;
@@ -40,6 +42,7 @@ mod routing;
 mod watch;
 mod wire;
 
+pub use admin_routes::admin_routes;
 pub use background::compactor::Compactor;
 pub use background::lessor::Lessor;
 pub use client_port::client_routes;

@@ -17,8 +17,8 @@ use polyraft_service::process::descriptors;
 use tokio::net::TcpListener;
 
 use crate::cluster::{
-    CLUSTER_KIND, CLUSTER_VERSION, Cluster, ClusterMachine, GROUPS_KIND, ListenerRow,
-    PARTITION_KIND,
+    CLUSTER_KIND, CLUSTER_VERSION, Cluster, ClusterMachine, GROUPS_KIND, INTERNAL_TOPICS,
+    ListenerRow, PARTITION_KIND,
 };
 use crate::connection::{ListenerRules, Server};
 use crate::consumers::{Coordinators, GroupsMachine};
@@ -108,6 +108,10 @@ impl Service for Partitions {
         }
     }
 
+    fn reserved_topics(&self) -> &'static [&'static str] {
+        &INTERNAL_TOPICS
+    }
+
     fn has_listener(&self) -> bool {
         self.port.is_some()
     }
@@ -142,6 +146,10 @@ impl Service for Partitions {
             (port.socket, port.tls, rules)
         });
         for (socket, tls, rules) in further.chain([first]) {
+            if let Some(tls) = tls.clone() {
+                let kinds = vec![PARTITION_KIND.into(), GROUPS_KIND.into()];
+                host.until_stopped(tls.report_dates(host.node.clone(), kinds));
+            }
             let listener = Listener::new(socket, "kafka", descriptors::for_clients())
                 .keeping(places_kept)
                 .secured(tls);

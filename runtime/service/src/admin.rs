@@ -56,12 +56,13 @@ mod zone_check;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::Future;
+use std::sync::Arc;
 
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use axum::{Json, Router};
+use axum::{Extension, Json, Router};
 use metrics_exporter_prometheus::PrometheusHandle;
 use polyraft::{GroupHandle, Node, NodeId};
 use polyraft_api::report::GroupReport;
@@ -76,6 +77,7 @@ use crate::admin::status_report::StatusReport;
 use crate::admin::summary::SummarySource;
 use crate::kinds::Kinds;
 use crate::listener::Listener;
+use crate::listener::client_tls::ClientTls;
 use crate::process::descriptors;
 
 /// What the routes answer from.
@@ -246,14 +248,24 @@ async fn found_without(
     }
 }
 
-async fn reload_certificates(State(admin): State<Admin>) -> (StatusCode, String) {
+/// The certificates of a server's ports for clients and operators.
+#[derive(Clone, Default)]
+pub(crate) struct PortCertificates(pub Vec<Arc<ClientTls>>);
+
+async fn reload_certificates(
+    State(admin): State<Admin>,
+    ports: Option<Extension<PortCertificates>>,
+) -> (StatusCode, String) {
+    let Extension(PortCertificates(ports)) = ports.unwrap_or_default();
+    let reload = move || {
+        let of_ports = Vec::from_iter(ports.iter().map(|tls| tls.try_reload()));
+        admin.node.reload_certificates().map_err(|error| error.told())?;
+        of_ports.into_iter().try_for_each(|it| it.map_err(|error| polyraft::with_causes(&error)))
+    };
     // Files are read.
-    let reloaded = tokio::task::spawn_blocking(move || admin.node.reload_certificates()).await;
-    match reloaded {
+    match tokio::task::spawn_blocking(reload).await {
         Ok(Ok(())) => (StatusCode::OK, "reloaded\n".to_owned()),
-        Ok(Err(error)) => {
-            (StatusCode::CONFLICT, format!("{}; the old ones stay in force\n", error.told()))
-        }
+        Ok(Err(why)) => (StatusCode::CONFLICT, format!("{why}; the old ones stay in force\n")),
         Err(_) => (StatusCode::INTERNAL_SERVER_ERROR, "the reload was interrupted\n".to_owned()),
     }
 }

@@ -43,6 +43,11 @@ pub trait Service: Send {
         |_, _| Ok(())
     }
 
+    /// The names of the topics that it creates for itself. Operators cannot give them to other topics. Default: none.
+    fn reserved_topics(&self) -> &'static [&'static str] {
+        &[]
+    }
+
     /// Whether its clients can call this node. If not, `/readyz/KIND` fails. Default: they can.
     fn has_listener(&self) -> bool {
         true
@@ -155,8 +160,10 @@ fn machines_by_kind(services: &[Box<dyn Service>]) -> (Kinds, Machines) {
     assert!(by_kind.keys().all(|kind| !kind.contains('/')), "a kind has a slash");
     let rules = services.iter().map(|it| (it.kind(), it.topic_rule()));
     let unreachable = services.iter().filter(|it| !it.has_listener()).map(|it| it.kind());
-    let kinds =
-        Kinds::new(by_kind.keys().copied()).with_rules(rules).without_listeners(unreachable);
+    let kinds = Kinds::new(by_kind.keys().copied())
+        .with_rules(rules)
+        .without_listeners(unreachable)
+        .reserving(services.iter().flat_map(|it| it.reserved_topics()).copied());
     let machine = move |group: &GroupSpec| {
         let machines = match kinds::of_topic(group.name()) {
             Some(kind) => by_kind.get(kind).ok_or_else(|| format!("kind {kind:?}")),

@@ -44,6 +44,8 @@ pub struct Kinds {
     #[serde(skip)]
     without_listener: BTreeSet<String>,
     #[serde(skip)]
+    reserved_topics: BTreeSet<&'static str>,
+    #[serde(skip)]
     lacks_keyspaces: bool,
     /// Whether a service other than etcd's has the groups without a topic.
     #[serde(skip)]
@@ -73,6 +75,20 @@ impl Kinds {
 
     pub(crate) fn without_listeners<'a>(self, kinds: impl Iterator<Item = &'a str>) -> Self {
         Self { without_listener: kinds.map(str::to_owned).collect(), ..self }
+    }
+
+    pub(crate) fn reserving(self, topics: impl Iterator<Item = &'static str>) -> Self {
+        Self { reserved_topics: topics.collect(), ..self }
+    }
+
+    /// Whether an operator may give a new topic this name.
+    pub(crate) fn check_name(&self, name: &str) -> Result<(), String> {
+        match self.reserved_topics.contains(name) {
+            true => {
+                Err(format!("the name {name:?} is reserved for a topic that the server creates"))
+            }
+            false => Ok(()),
+        }
     }
 
     /// See [`Service::has_listener`](crate::host::Service::has_listener).

@@ -24,7 +24,7 @@ use crate::access::{ADMIN_TLS, Access, AccessError, AdminAccessConfig, AdminSecu
 use crate::admin::event_log::EventLog;
 use crate::admin::probes::ServiceBlocked;
 use crate::admin::summary::SummarySource;
-use crate::admin::{Admin, event_watch, starting};
+use crate::admin::{Admin, PortCertificates, event_watch, starting};
 use crate::host::{Host, Service};
 use crate::listener::client_tls::ClientTls;
 use crate::listener::{self, Listener};
@@ -161,8 +161,9 @@ impl Server {
             host.until_stopped(tls.watch(host.node.config().tls_reload_interval()));
         }
         let service_blocked = ServiceBlocked::default();
-        let admin_routes =
-            admin_routes(&mut host, groups_expected).layer(Extension(service_blocked.clone()));
+        let admin_routes = admin_routes(&mut host, groups_expected)
+            .layer(Extension(service_blocked.clone()))
+            .layer(Extension(PortCertificates(client_tls.clone())));
         let admin = Listener::new(admin, "admin", descriptors::for_admin()).secured(admin_tls);
         host.spawn(admin.serve(admin_routes.clone(), host.stopped()));
         Ok(Self { host, admin_address, admin_routes, groups_expected, client_tls, service_blocked })

@@ -25,7 +25,7 @@ use crate::messages::etcdserverpb::{
     AuthRoleAddRequest, AuthUserDeleteRequest, AuthUserGrantRoleRequest,
 };
 use crate::messages::keyspace::command::Kind as CommandKind;
-use crate::messages::keyspace::{Access, AddUser, EnableAuth, Refusal};
+use crate::messages::keyspace::{Access, AddUser, ChangePassword, EnableAuth, Refusal};
 use crate::mvcc::auth::ROOT;
 
 /// The name by which log filters know this module.
@@ -107,6 +107,13 @@ impl FirstRoot {
         }
         closed.insert(keyspace.group.id(), era);
         Ok(())
+    }
+
+    /// Gives root this password, whatever it had. `keyspace` has authentication.
+    pub(super) async fn reset(&self, mut keyspace: KeyspaceHandle) -> Result<(), Status> {
+        keyspace.caller.user = ROOT.into();
+        let change = ChangePassword { name: ROOT.into(), password: self.hash.clone() };
+        keyspace.propose(CommandKind::ChangePassword(change)).await.map(drop)
     }
 
     /// An earlier root may be a stranger's, or have no password.

@@ -284,6 +284,13 @@ impl Keyspaces {
         self.open(self.asked_of(name, Caller::default())).await
     }
 
+    /// Gives root of the keyspace `name` the password of `server.root_hash_file`.
+    pub(crate) async fn reset_root(&self, name: &str) -> Result<(), Status> {
+        let without = || Status::failed_precondition("this node has no server.root_hash_file");
+        let root = self.first_root.as_ref().ok_or_else(without)?;
+        root.reset(self.open(self.asked_of(name, Caller::default())).await?).await
+    }
+
     /// Whether this node's stores, or its replica of the registry or of the probed keyspace, have known damage.
     pub(crate) fn is_damaged(&self, metadata: &MetadataMap) -> bool {
         let routing = Routing { isolated: None, ..self.routing.clone() };

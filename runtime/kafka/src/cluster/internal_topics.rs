@@ -32,6 +32,9 @@ struct Internal {
 const SHARED: Internal = Internal { name: CLUSTER_TOPIC, kind: CLUSTER_KIND, partitions: 1 };
 const GROUPS: Internal = Internal { name: "__consumer_offsets", kind: GROUPS_KIND, partitions: 16 };
 
+/// Their names.
+pub(crate) const INTERNAL_TOPICS: [&str; 2] = [SHARED.name, GROUPS.name];
+
 impl Unavailable {
     /// The brokers and users were not read in time.
     pub(super) fn unread() -> Self {

@@ -31,6 +31,7 @@ use polyraft::{
 use polyraft_service::access::Access;
 use tokio::sync::{Mutex, watch};
 
+pub(crate) use self::internal_topics::INTERNAL_TOPICS;
 use self::machine::{BrokerRow, Command, PRODUCER_IDS, SwapUser};
 pub use self::machine::{ClusterMachine, ListenerRow};
 pub use self::topic_key::TopicKey;

@@ -24,7 +24,7 @@ const INTERVAL: Duration = Duration::from_secs(15);
 const ROUND_READS_MAX: usize = 512;
 /// No read begins later than this in either half of a round.
 const ROUND_MAX: Duration = Duration::from_secs(5);
-/// A partition that takes longer to answer counts as 0, and makes the lag partial.
+/// A partition that takes longer to answer counts as 0, makes the lag partial, and keeps it from falling.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 /// A group with fewer records to read is not lagging.
@@ -71,7 +71,10 @@ struct Tally {
     /// The cursor of the next page, if there is one.
     next_page: Option<Option<Bytes>>,
     by_topic: BTreeMap<String, u64>,
+    /// Of each topic in `by_topic`, the partitions without a commit.
+    uncommitted: BTreeMap<String, u32>,
     position: u64,
+    /// Whether a read has failed.
     is_partial: bool,
 }
 
@@ -124,6 +127,12 @@ impl Measurement {
     /// fast one is not, however many records lie between two of its commits.
     fn of(tally: &Tally, has_members: bool, before: Option<&Self>) -> Self {
         let records = tally.by_topic.values().copied().fold(0, u64::saturating_add);
+        // A partition that does not answer has not been caught up with.
+        if let Some(before) = before.filter(|it| tally.is_partial && records < it.lag.records) {
+            let mut kept = Self { has_members, ..before.clone() };
+            kept.lag.is_partial = true;
+            return kept;
+        }
         let has_grown = before.is_some_and(|it| !it.lag.is_partial && records > it.lag.records);
         let grew_at = has_grown.then(Instant::now).or(before.and_then(|it| it.grew_at));
         let is_stuck = match has_members {
@@ -135,7 +144,7 @@ impl Measurement {
         let largest = tally.by_topic.iter().max_by_key(|(_, records)| **records);
         let mut lag = console::Lag::default();
         lag.records = records;
-        let is_uncommitted = |topic| !tally.by_topic.contains_key(topic);
+        let is_uncommitted = |topic| tally.uncommitted.get(topic) != Some(&0);
         lag.is_partial = tally.is_partial || tally.subscribed.iter().flatten().any(is_uncommitted);
         lag.is_behind = records >= LAGGING_RECORDS;
         lag.is_lagging = is_stuck && lag.is_behind;
@@ -208,6 +217,8 @@ impl Tally {
         let records = records.await;
         self.is_partial |= records.is_none();
         self.position = self.position.saturating_add(offset as u64);
+        let left = self.uncommitted.entry(topic.name().to_owned()).or_insert(topic.partitions());
+        *left = left.saturating_sub(1);
         let sum = self.by_topic.entry(topic.name().to_owned()).or_default();
         *sum = sum.saturating_add(records.and_then(|it| it.try_into().ok()).unwrap_or(0));
     }
@@ -227,6 +238,16 @@ mod tests {
             last.insert(measurement).lag.is_lagging
         };
         samples.iter().map(verdict).collect()
+    }
+
+    #[test]
+    fn a_lag_does_not_fall_while_a_partition_does_not_answer() {
+        let tally = Tally { by_topic: [("t".into(), 5_000)].into(), ..Tally::default() };
+        let before = Measurement::of(&tally, true, None);
+        let lag =
+            Measurement::of(&Tally { is_partial: true, ..Tally::default() }, true, Some(&before))
+                .lag;
+        assert_eq!((lag.records, lag.is_partial), (5_000, true));
     }
 
     #[test]

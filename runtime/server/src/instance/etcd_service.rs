@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use polyraft::NodeId;
 use polyraft_etcd::{self as etcd, Compactor, FirstRoot, Keyspaces, Lessor};
+use polyraft_service::access::AccessRole;
 use polyraft_service::host::{Host, Machines, Service};
 use polyraft_service::kinds::KEYSPACE;
 use polyraft_service::listener::client_tls::ClientTls;
@@ -72,10 +73,17 @@ impl Service for EtcdService {
         let (node, scheme) = (host.node.clone(), if tls.is_some() { "https" } else { "http" });
         let urls = |port: &Port| etcd::advertised(port.urls.clone(), &node, port.address, scheme);
         let all = keyspaces(host, &settings, urls(&client)).closed_by(first_root);
+        host.add_admin_routes(AccessRole::Destroy, etcd::admin_routes(all.clone()));
         let kept = descriptors::kept_by_each(settings.client_ports());
         let compactor =
             Compactor::new(settings.auto_compaction, settings.auto_compaction_by_keyspace);
         host.until_stopped(compactor.run(node.clone(), lessor.clone()));
+        if let Some(tls) = tls.clone() {
+            // The empty kind is that of the keyspaces without a topic.
+            host.until_stopped(
+                tls.report_dates(node.clone(), vec![KEYSPACE.into(), String::new()]),
+            );
+        }
         let leased = all.clone();
         host.until_stopped(async move { lessor.run_for(&leased).await });
         let single = endpoints.into_iter().map(|(name, port)| (all.only(&name, urls(&port)), port));

@@ -146,6 +146,7 @@ async fn attempt(
             let kind = served(kinds, kind)?;
             let config = config.apply(TopicConfig::default()).map_err(conflict)?;
             kinds.check(&kind, registry, TopicAction::Create(&config)).map_err(conflict)?;
+            kinds.check_name(name).map_err(conflict)?;
             let spec = TopicSpec::new(name, kind).partitions(partitions);
             changed(node, "", node.create_topic(completed(spec, config, pins)).await).await?
         }

@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use polyraft::certificates::{certificates_in, key_in, lists_in};
-use polyraft::config_text;
+use polyraft::{Node, config_text};
 use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
@@ -31,6 +31,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certificate};
 
+pub(crate) use self::dates::first_end;
 use self::dates::{check_dates, tell_dates};
 use self::version_1::WithVersion1;
 
@@ -39,6 +40,9 @@ const LOG_TARGET: &str = "polyraft_server::client_tls";
 
 /// Shortest time between two log lines about refused clients.
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Between two checks of the dates of the certificate in force.
+const DATES_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The table of the configuration, unless another is named.
 const TABLE: &str = "server.client_tls";
@@ -171,31 +175,61 @@ impl ClientTls {
 
     /// Loads the files again, and logs and counts the outcome.
     pub fn reload(&self) {
+        let _ = self.try_reload();
+    }
+
+    /// The same, and returns why the old ones stay.
+    pub(crate) fn try_reload(&self) -> Result<(), ClientTlsError> {
         // Before the lock: no handshake waits for a disk.
         let content = self.config.read();
-        self.apply(&mut self.lock(), content);
+        self.apply(&mut self.lock(), content)
+    }
+
+    /// While the certificate in force is outside its dates, tells the cluster that `node` serves no client of these `kinds`.
+    /// Runs until it is dropped.
+    pub async fn report_dates(self: Arc<Self>, node: Node, kinds: Vec<String>) {
+        let mut reported = None;
+        loop {
+            let chain = self.lock().chain.clone();
+            let why = check_dates(&chain)
+                .err()
+                .map(|why| format!("clients refuse {}.cert: {why}", self.table));
+            if why != reported {
+                why.iter().for_each(|why| tracing::error!(target: LOG_TARGET, "{why}"));
+                kinds.iter().for_each(|kind| {
+                    node.fitness().set_refusal_by(self.table, kind, why.as_deref())
+                });
+                reported = why;
+            }
+            tokio::time::sleep(DATES_INTERVAL).await;
+        }
     }
 
     /// Loads the files again if they have changed and two reads agree.
     fn poll(&self) {
         let content = self.config.read();
         let mut state = self.lock();
+        // A refusal is logged.
         match content {
             Ok(content) if content == state.tried => {
                 state.seen = None;
                 if state.awaits_dates && check_dates(&content.cert).is_ok() {
-                    self.apply(&mut state, Ok(content));
+                    let _ = self.apply(&mut state, Ok(content));
                 }
             }
             Ok(content) if state.seen.as_ref() == Some(&content) => {
-                self.apply(&mut state, Ok(content));
+                let _ = self.apply(&mut state, Ok(content));
             }
             // A missing file may be about to be replaced: no error yet.
             content => state.seen = content.ok(),
         }
     }
 
-    fn apply(&self, state: &mut State, content: Result<Content, ClientTlsError>) {
+    fn apply(
+        &self,
+        state: &mut State,
+        content: Result<Content, ClientTlsError>,
+    ) -> Result<(), ClientTlsError> {
         state.seen = None;
         let judged = content.and_then(|content| {
             state.tried = content;
@@ -209,21 +243,23 @@ impl ClientTls {
                 _ => Ok(settings),
             }
         });
-        let outcome = match judged {
-            Ok(settings) => {
-                state.in_force = settings;
+        let judged = judged.map(|settings| state.in_force = settings);
+        let judged = judged.map_err(|error| error.in_table(self.table));
+        let outcome = match &judged {
+            Ok(()) => {
                 state.chain.clone_from(&state.tried.cert);
                 tell_dates(self.table, &state.chain);
                 tracing::info!(target: LOG_TARGET, "certificates for clients reloaded");
                 "ok"
             }
             Err(error) => {
-                let error = &error.in_table(self.table) as &dyn Error;
+                let error = error as &dyn Error;
                 tracing::error!(target: LOG_TARGET, error, "certificates for clients refused; the old ones stay");
                 "failed"
             }
         };
         metrics::counter!("polyraft_certificate_reloads_total", "outcome" => outcome).increment(1);
+        judged
     }
 
     /// Polls the files every `interval`, until it is dropped.

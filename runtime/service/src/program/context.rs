@@ -79,6 +79,10 @@ impl<S: 'static> Context<S> {
         });
         server.host().spawn(drained);
         let (node, admin_routes) = (server.node().clone(), server.admin_routes());
+        if let Some(tls) = port.as_ref().and_then(|port| port.tls.clone()) {
+            let kinds = node.config().machines().map(|(kind, _)| kind.to_owned()).collect();
+            server.host().until_stopped(tls.report_dates(node.clone(), kinds));
+        }
         let (beats, heard) = mpsc::sync_channel(1);
         let refuse = {
             let (node, refusals) = (node.clone(), refusals.clone());

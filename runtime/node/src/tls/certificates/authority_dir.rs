@@ -121,10 +121,29 @@ impl AuthorityDir {
     /// # Examples
     /// See [`AuthorityDir::revoke_node`].
     pub fn rotate(&self, node: NodeId) -> Result<(PathBuf, PathBuf), CertificateError> {
+        self.rotate_for_hosts(node, &hosts_of(&leaf_in(&node_files(&self.dir, node).0)?))
+    }
+
+    /// As [`AuthorityDir::rotate`], for other `hosts`: see [`CertificateAuthority::issue_for_hosts`].
+    ///
+    /// # Errors
+    /// The node has no certificate, or the new one cannot be made or written.
+    ///
+    /// # Examples
+    /// ```
+    /// # fn run(authority: polyraft::certificates::AuthorityDir) -> Result<(), Box<dyn std::error::Error>> {
+    /// let (certificate, key) = authority.rotate_for_hosts(polyraft::NodeId::new(3), &["db-5".to_owned()])?;
+    /// # Ok(()) }
+    /// ```
+    pub fn rotate_for_hosts(
+        &self,
+        node: NodeId,
+        hosts: &[String],
+    ) -> Result<(PathBuf, PathBuf), CertificateError> {
         let (certificate, key) = node_files(&self.dir, node);
-        let hosts = hosts_of(&leaf_in(&certificate)?);
+        leaf_in(&certificate)?;
         let NodeCertificate { chain_pem, key_pem, .. } =
-            self.authority()?.issue_for_hosts(node, &hosts)?;
+            self.authority()?.issue_for_hosts(node, hosts)?;
         replace(&key, &key_pem, KEY_MODE)?;
         replace(&certificate, &chain_pem, CERTIFICATE_MODE)?;
         Ok((certificate, key))

@@ -1,6 +1,7 @@
 //! The keys of encrypted backups, as `age-keygen` writes them. No error shows a private key.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::Path;
 use std::sync::Arc;
@@ -89,7 +90,8 @@ fn recipient(key: &str) -> Result<Recipient, String> {
         _ if is_private(key) => {
             "this is a private key. Give the public one, which `age-keygen -y FILE` prints".into()
         }
-        _ if key.starts_with(PUBLIC) && key.len() < 100 => {
+        // A plugin's key has a second 1 behind the plugin's name.
+        _ if key.starts_with(PUBLIC) && key.len() < 100 && key.matches('1').count() == 1 => {
             format!("{key:?} is no public key of age: is it complete?")
         }
         _ => format!(
@@ -102,12 +104,23 @@ fn recipient(key: &str) -> Result<Recipient, String> {
 fn lines(flag: &str, file: &Path) -> Result<Vec<(String, String)>, CommandError> {
     let failed =
         |why: &dyn fmt::Display| CommandError::failed(format!("{flag} {}: {why}", file.display()));
+    if is_encrypted(file) {
+        return Err(failed(&"it is encrypted. Decrypt it first, with `age -d -o KEY FILE`"));
+    }
     let text = read_text_file(file).map_err(|error| failed(&error))?;
-    let lines = iter::zip(1.., text.lines().map(str::trim));
-    let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
+    let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
+    let lines = iter::zip(1.., lines).filter(|(_, line)| !line.is_empty());
     let place = |number: usize| format!("{flag} {}, line {number}", file.display());
     let lines = Vec::from_iter(lines.map(|(number, line)| (place(number), line.to_owned())));
     if lines.is_empty() { Err(failed(&"it has no key")) } else { Ok(lines) }
+}
+
+/// As by `age --passphrase`. A pipe is not looked at: it can be read only once.
+fn is_encrypted(file: &Path) -> bool {
+    let mut start = [0; 19];
+    file.is_file()
+        && File::open(file).and_then(|mut file| file.read_exact(&mut start)).is_ok()
+        && [b"age-encryption.org/", b"-----BEGIN AGE ENCR"].contains(&&start)
 }
 
 impl Encrypt for Recipients {
@@ -205,6 +218,10 @@ mod tests {
             encryption(&[String::new()]).is_err(),
             "an empty value must not mean no encryption"
         );
+        assert!(refusal("age1yubikey1qwerty").contains("plugins are not supported"));
+        let locked = encryption(&[public]).unwrap().unwrap().encrypt(private.as_bytes()).unwrap();
+        std::fs::write(file.path(), locked).unwrap();
+        assert!(decryption(file.path()).unwrap_err().to_string().contains("Decrypt it first"));
         assert!(!decryption(Path::new(&private)).unwrap_err().to_string().contains(&private));
     }
 }

@@ -196,6 +196,9 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), CommandError> {
         let titles = lines(done.replaced.iter().map(|title| format!("{title:?}")));
         print(&format!("the earlier data of these is deleted:{titles}\n"))?;
     }
+    print(
+        "users and passwords are the backup's; see `polyraft keyspace reset-root` and `polyraft kafka user set`\n",
+    )?;
     print(&format!("groups restored: {restored}{skipped}; {took:.1} s\n"))?;
     check_replicas(&done)
 }

@@ -106,6 +106,14 @@ pub(crate) fn host_port(text: &str) -> Result<String, String> {
     }
 }
 
+pub(crate) fn percent_encoded(name: &str) -> String {
+    let encoded = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._@".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    name.bytes().map(encoded).collect()
+}
+
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     let duration = polyraft::config_text::parse_duration(text);
     duration.ok_or_else(|| "is a duration such as 500ms or 2s".to_owned())

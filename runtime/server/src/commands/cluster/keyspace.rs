@@ -11,7 +11,7 @@ use polyraft_service::cluster::{keyspace_name, wording};
 
 use super::tables;
 use crate::commands::backup::restore;
-use crate::commands::client::admin_args::{AdminArgs, VIEW_PATH, print, tell};
+use crate::commands::client::admin_args::{AdminArgs, VIEW_PATH, percent_encoded, print, tell};
 use crate::commands::client::change_args::{ChangeArgs, ConfirmArgs, RiskArgs};
 use crate::commands::client::placed_names::PlacedNames;
 use crate::commands::client::spread_args::{SPREAD_FLAGS, SpreadArgs, flags};
@@ -49,6 +49,17 @@ enum KeyspaceCommand {
     ///
     /// Keys keep their revisions. The keyspace's own revision jumps ahead, and all earlier ones count as compacted.
     Import(restore::ImportArgs),
+    /// Give etcd's user root the password of the node's server.root_hash_file, as after a restore. Needs the role destroy.
+    ResetRoot(ResetRootArgs),
+}
+
+#[derive(Debug, Args)]
+struct ResetRootArgs {
+    /// The keyspaces.
+    #[arg(value_name = "NAME", required = true)]
+    names: Vec<String>,
+    #[command(flatten)]
+    change: ChangeArgs,
 }
 
 #[derive(Debug, Args)]
@@ -95,7 +106,16 @@ pub(crate) async fn run(args: KeyspaceArgs) -> Result<(), CommandError> {
         KeyspaceCommand::Move(args) => move_to(args).await,
         KeyspaceCommand::Remove(args) => remove(args).await,
         KeyspaceCommand::Import(args) => restore::import(args).await,
+        KeyspaceCommand::ResetRoot(args) => reset_root(args).await,
     }
+}
+
+async fn reset_root(ResetRootArgs { names, change }: ResetRootArgs) -> Result<(), CommandError> {
+    for name in names {
+        let path = format!("/keyspaces/{}/root-resets", percent_encoded(&name));
+        change.send(&path, &serde_json::json!({})).await?;
+    }
+    Ok(())
 }
 
 async fn create(CreateArgs { placed, spread, change }: CreateArgs) -> Result<(), CommandError> {

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 /// A DNS name in lower case, or an IP address. It needs no quotes in a file or a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Host {
+pub(crate) enum Host {
     Name(String),
     Address(IpAddr),
 }
@@ -30,6 +30,14 @@ impl Host {
             _ => Err(format!(
                 "{text:?}: expected one machine's DNS name or IP address, without a port or a scheme"
             )),
+        }
+    }
+
+    /// Whether only its own machine reaches it.
+    pub fn is_loopback(&self) -> bool {
+        match self {
+            Self::Name(name) => name == "localhost",
+            Self::Address(address) => address.is_loopback(),
         }
     }
 

@@ -11,7 +11,7 @@
 //! Not here: what the files say (`node_files`, `operator_files`).
 
 mod files;
-mod host;
+pub(super) mod host;
 mod node_files;
 mod operator_files;
 mod secrets;
@@ -36,6 +36,8 @@ const AUTHORITY: &str = "authority";
 const OPERATOR: &str = "operator";
 /// In the authority's folder: a line with the host of each node, from node 1 on. No id is used twice.
 const HOSTS: &str = "hosts";
+/// A single node bootstraps only at the operator's word. So it cannot do so again after its cluster has grown and its disk is lost.
+const SERVE_ALONE: &str = "install -d -m 0700 -o polyraft -g polyraft /var/lib/polyraft && touch /var/lib/polyraft/serve-alone";
 /// Of a new cluster. Further nodes are added one by one.
 const NODES_MAX: usize = 64;
 
@@ -53,9 +55,14 @@ pub struct InitArgs {
     /// Add one node to the cluster whose folder this is.
     #[arg(long)]
     add: bool,
+    /// With --add: the host had a node before, which was removed or never added.
+    #[arg(long, requires = "add")]
+    reuse_host: bool,
 }
 
-pub(super) fn run(InitArgs { dir, hosts, cluster, add }: InitArgs) -> Result<(), CommandError> {
+pub(super) fn run(
+    InitArgs { dir, hosts, cluster, add, reuse_host }: InitArgs,
+) -> Result<(), CommandError> {
     let dir = std::path::absolute(&dir).map_err(failed(&dir))?;
     // Clients' settings have this path, and no way to quote it.
     if dir.to_str().is_none_or(|text| text.contains(|c: char| c.is_control() || c == '\\')) {
@@ -64,7 +71,7 @@ pub(super) fn run(InitArgs { dir, hosts, cluster, add }: InitArgs) -> Result<(),
         )));
     }
     let told = match (add, &hosts[..]) {
-        (true, [host]) => add_node(&dir, host)?,
+        (true, [host]) => add_node(&dir, host, reuse_host)?,
         (true, _) => return Err(CommandError::failed("--add takes one host at a time".into())),
         (false, _) => {
             let name = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -88,6 +95,7 @@ fn create(dir: &Path, cluster: &str, hosts: &[Host]) -> Result<String, CommandEr
             "host {host} is given twice: each node needs its own"
         )));
     }
+    check_reach(hosts)?;
     whole(dir, "; --add adds a node to its cluster", |draft| {
         let authority = AuthorityDir::init(&draft.join(AUTHORITY), cluster, Validity::default())?;
         let secrets = Secrets::new();
@@ -102,6 +110,11 @@ fn create(dir: &Path, cluster: &str, hosts: &[Host]) -> Result<String, CommandEr
         Ok(())
     })?;
     let starts: String = (1..).zip(hosts).map(|(id, host)| start_command(dir, id, host)).collect();
+    let starts = if let [host] = hosts {
+        format!("ssh root@{host} '{SERVE_ALONE}'\n{starts}")
+    } else {
+        starts
+    };
     Ok(format!(
         "cluster {cluster:?} is written to {}. With polyraft installed on each host, go on with:\n\n{starts}{}\npolyraft cluster check --wait 5m",
         dir.display(),
@@ -109,13 +122,20 @@ fn create(dir: &Path, cluster: &str, hosts: &[Host]) -> Result<String, CommandEr
     ))
 }
 
-fn add_node(dir: &Path, host: &Host) -> Result<String, CommandError> {
+fn add_node(dir: &Path, host: &Host, may_reuse: bool) -> Result<String, CommandError> {
     let list = dir.join(AUTHORITY).join(HOSTS);
     let text = fs::read_to_string(&list).map_err(failed(&list))?;
     let hosts: Result<Vec<_>, _> = text.lines().map(Host::parse).collect();
     let mut hosts =
         hosts.map_err(|rule| CommandError::failed(format!("{}: {rule}", list.display())))?;
+    if let Some(at) = hosts.iter().rposition(|it| it == host).filter(|_| !may_reuse) {
+        return Err(CommandError::failed(format!(
+            "host {host} has node {} already; if that is not in the cluster, --reuse-host makes another",
+            at + 1
+        )));
+    }
     hosts.push(host.clone());
+    check_reach(&hosts)?;
     let (id, secrets) = (hosts.len(), Secrets::read(&dir.join(OPERATOR))?);
     let cluster = AuthorityDir::new(&dir.join(AUTHORITY)).authority()?.cluster().to_owned();
     // First, so that an interrupted attempt leaves an unused id and blocks no later one.
@@ -130,6 +150,15 @@ fn add_node(dir: &Path, host: &Host) -> Result<String, CommandError> {
         host.at(node_files::PEER_PORT),
         start_command(dir, id, host).trim_end()
     ))
+}
+
+fn check_reach(hosts: &[Host]) -> Result<(), CommandError> {
+    match (hosts.iter().find(|it| it.is_loopback()), hosts.iter().find(|it| !it.is_loopback())) {
+        (Some(local), Some(other)) => Err(CommandError::failed(format!(
+            "host {other} could not reach host {local}: all hosts must be loopback addresses, or none"
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// Fills a folder beside `dir`, and gives it that name.

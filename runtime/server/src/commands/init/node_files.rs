@@ -81,6 +81,7 @@ crl = "/etc/polyraft/certs/crl.pem"
 [cluster]
 name = "{cluster}"
 profile = "lan"
+explicit_bootstrap = true
 nodes = [
 {nodes}]
 {start}

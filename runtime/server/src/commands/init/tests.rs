@@ -27,9 +27,9 @@ fn files(dir: &Path) -> BTreeMap<String, String> {
 fn each_key_is_in_one_folder_and_no_node_has_a_password() {
     let parent = tempfile::tempdir().unwrap();
     let dir = parent.path().join("shop");
-    create(&dir, "shop", &hosts(&["A.example.", "::1"])).unwrap();
+    create(&dir, "shop", &hosts(&["A.example.", "fd00::1"])).unwrap();
     let before = files(&dir);
-    add_node(&dir, &Host::parse("10.0.0.3").unwrap()).unwrap();
+    add_node(&dir, &Host::parse("10.0.0.3").unwrap(), false).unwrap();
     let files = files(&dir);
 
     let with = |secret: &str| {
@@ -48,7 +48,7 @@ fn each_key_is_in_one_folder_and_no_node_has_a_password() {
     assert_eq!(with(&files["operator/tokens/destroy"]).len(), 4);
     let changed = before.keys().filter(|name| before[*name] != files[*name]);
     assert_eq!(Vec::from_iter(changed), ["authority/hosts"]);
-    assert!(files["node-3/node.toml"].contains(r#"join = ["a.example:7400", "[::1]:7400"]"#));
+    assert!(files["node-3/node.toml"].contains(r#"join = ["a.example:7400", "[fd00::1]:7400"]"#));
     assert_eq!(fs::metadata(&dir).unwrap().permissions().mode() & 0o777, 0o700);
 }
 
@@ -58,12 +58,14 @@ fn a_refusal_leaves_nothing_behind_and_overwrites_nothing() {
     let dir = parent.path().join("shop");
     assert!(create(&dir, "Not a name", &hosts(&["a"])).is_err());
     assert!(create(&dir, "shop", &hosts(&["a", "A"])).unwrap_err().told().contains("twice"));
-    assert!(add_node(&dir, &hosts(&["a"])[0]).is_err());
+    assert!(add_node(&dir, &hosts(&["a"])[0], false).is_err());
+    assert!(create(&dir, "shop", &hosts(&["localhost", "b"])).is_err());
     assert_eq!(fs::read_dir(parent.path()).unwrap().count(), 0);
 
-    create(&dir, "shop", &hosts(&["a"])).unwrap();
+    assert!(create(&dir, "shop", &hosts(&["a"])).unwrap().contains("serve-alone"));
     let before = files(parent.path());
     assert!(create(&dir, "shop", &hosts(&["b"])).unwrap_err().told().contains("--add"));
+    assert!(add_node(&dir, &hosts(&["a"])[0], false).unwrap_err().told().contains("has node 1"));
     assert_eq!(files(parent.path()), before);
 }
 

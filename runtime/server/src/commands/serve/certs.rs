@@ -1,5 +1,6 @@
 //! `polyraft certs`: a cluster's authority, a certificate per node, and how both are replaced.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
@@ -8,6 +9,7 @@ use polyraft::certificates::{AuthorityDir, Validity};
 use polyraft_service::process::output::say;
 
 use crate::commands::error::CommandError;
+use crate::commands::init::host::Host;
 
 /// Arguments of `polyraft certs`.
 #[derive(Debug, Args)]
@@ -36,6 +38,9 @@ enum CertsAction {
     Rotate {
         #[command(flatten)]
         of: NodeOf,
+        /// The name or IP address by which clients reach the node; may be repeated. Default: those of the old certificate.
+        #[arg(long = "host", value_name = "HOST", value_parser = Host::parse)]
+        hosts: Vec<Host>,
     },
     /// Replace the authority, first step: make its successor, which issues from now on.
     AddAuthority {
@@ -98,8 +103,13 @@ fn act(action: CertsAction) -> Result<String, CommandError> {
             let (certificate, key) = AuthorityDir::new(&of.dir).issue(NodeId::new(of.node))?;
             written(&certificate, &key)
         }
-        CertsAction::Rotate { of } => {
-            let (certificate, key) = AuthorityDir::new(&of.dir).rotate(NodeId::new(of.node))?;
+        CertsAction::Rotate { of, hosts } => {
+            let (authority, node) = (AuthorityDir::new(&of.dir), NodeId::new(of.node));
+            let names = BTreeSet::from_iter(hosts.iter().flat_map(Host::certified_names));
+            let (certificate, key) = match names.is_empty() {
+                true => authority.rotate(node)?,
+                false => authority.rotate_for_hosts(node, &Vec::from_iter(names))?,
+            };
             let written = written(&certificate, &key);
             format!("{written}\nnext: bring both to node {}; it needs no restart", of.node)
         }

@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::kafka_password;
-use crate::commands::client::admin_args::{AdminArgs, Table};
+use crate::commands::client::admin_args::{AdminArgs, Table, percent_encoded};
 use crate::commands::client::change_args::ChangeArgs;
 use crate::commands::error::CommandError;
 
@@ -150,14 +150,6 @@ fn table(users: &[UserView]) -> String {
         }
     }
     table.text()
-}
-
-fn percent_encoded(name: &str) -> String {
-    let encoded = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._@".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    name.bytes().map(encoded).collect()
 }
 
 #[cfg(test)]

@@ -195,6 +195,7 @@ fn advice_on(problem: &str) -> (&'static str, Level, &'static str) {
             "Start the other nodes. If they run, check the network, and open the console of one of them.",
         ),
         "broken_link" | "slow_link" => ("faulty link", Level::Degraded, CHECK_NETWORK),
+        "certificate" => ("certificate ends", Level::Warning, "Renew it. See deploy/SECURITY.md."),
         "wrong_clock" => ("wrong clock", Level::Warning, "Synchronise its clock."),
         "injected" => (
             "faults injected",

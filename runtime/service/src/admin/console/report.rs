@@ -6,17 +6,21 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use polyraft::{GroupId, Impairment, Node, reports};
 use serde::{Deserialize, Serialize};
+
+use crate::listener::client_tls::first_end;
 
 /// Groups whose figures one node reports.
 const GROUPS_MAX: usize = 40_000;
 /// Of its consumer groups as JSON. Those with the least lag are left out.
 const CONSUMER_BYTES_MAX: usize = 1 << 20;
 const _: () = assert!(GROUPS_MAX * 72 + CONSUMER_BYTES_MAX < reports::REPORT_BYTES_MAX);
+/// As for the alert `PolyraftCertificateExpiring`.
+const CERTIFICATE_NOTICE: Duration = Duration::from_secs(14 * 24 * 60 * 60);
 /// Problems of one node.
 const PROBLEMS_MAX: usize = 16;
 
@@ -73,7 +77,7 @@ pub struct ConsumerGroup {
 pub struct Lag {
     /// Records that it has yet to commit.
     pub records: u64,
-    /// Whether some partition has not answered, or some topic has no commit, so that they may be more.
+    /// Whether some partition has not answered, or has no commit, so that they may be more.
     pub is_partial: bool,
     /// Whether they are many.
     pub is_behind: bool,
@@ -149,6 +153,7 @@ fn problems(node: &Node, status: &polyraft::NodeStatus) -> Vec<(String, String)>
             name => (name, impairment.to_string()),
         });
     }
+    found.extend(ending_certificate(status).map(|text| ("certificate", text)));
     let mut faulted = status.groups.iter().filter_map(|it| match &it.health {
         polyraft::Health::Faulted(why) => Some((it.group, why)),
         _ => None,
@@ -164,6 +169,20 @@ fn problems(node: &Node, status: &polyraft::NodeStatus) -> Vec<(String, String)>
     }
     found.dedup();
     found.into_iter().take(PROBLEMS_MAX).map(|(name, text)| (name.to_owned(), text)).collect()
+}
+
+/// Of this node, for its peers or any port.
+fn ending_certificate(status: &polyraft::NodeStatus) -> Option<String> {
+    let for_peers = status.certificates.leaf_expires().min(status.certificates.authority_expires());
+    let for_clients = first_end().map(|end| end.try_into().unwrap_or(0));
+    let end = UNIX_EPOCH + Duration::from_secs(for_clients.unwrap_or(u64::MAX).min(for_peers));
+    // A node without TLS has none.
+    (for_peers > 0 && end < SystemTime::now() + CERTIFICATE_NOTICE).then(|| {
+        format!(
+            "one of its certificates is valid only until {}",
+            humantime::format_rfc3339_seconds(end)
+        )
+    })
 }
 
 /// Answers the requests for this node's report, one at a time: a disk that hangs blocks one thread.

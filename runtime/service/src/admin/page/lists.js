@@ -110,7 +110,7 @@ const LISTS = {
   keyspaces: {title: "Keyspaces", sorts: ["size", "rate"], show: withColumns(GROUP_COLUMNS),
     note: `These are the groups without a topic. ${SIZE_AND_RATE}`},
   consumers: {title: "Consumer groups", sorts: ["lag"], show: withColumns(CONSUMER_COLUMNS),
-    note: "Lag counts the records that a group has yet to commit, measured every 15 s. Topic is the one with most of them."},
+    note: "Lag is the end offsets minus the committed ones, measured every 15 s; a compacted topic may hold fewer records. ≥ means that a partition has no commit or has not answered. Topic is the one with most of them."},
   moves: {title: "Moves", sorts: ["size"], show: withColumns(MOVE_COLUMNS),
     note: "These groups are being created, moved or copied now."},
 };

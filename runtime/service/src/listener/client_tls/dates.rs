@@ -26,6 +26,11 @@ pub(super) fn check_dates(chain: &[u8]) -> Result<(), String> {
     Ok(())
 }
 
+/// When the first certificate of any port of this process ends, in seconds since the Unix epoch.
+pub(crate) fn first_end() -> Option<i64> {
+    ENDS.lock().unwrap_or_else(PoisonError::into_inner).values().min().copied()
+}
+
 /// For a chain that has come into force: warns if clients refuse it, and exports when the first certificate of any port ends.
 pub(super) fn tell_dates(table: &'static str, chain: &[u8]) {
     if let Err(why) = check_dates(chain) {

@@ -55,3 +55,25 @@ async fn a_certificate_that_comes_early_is_used_from_its_start_on() {
     // A certificate has whole seconds.
     assert!(SystemTime::now() + Duration::from_secs(1) >= start);
 }
+
+#[tokio::test]
+async fn a_node_refuses_its_clients_for_as_long_as_its_certificate_has_expired() {
+    let (dir, now) = (tempfile::tempdir().unwrap(), SystemTime::now());
+    let config = files(dir.path());
+    write(&config, now - 2 * DAY);
+    let tls = Arc::new(ClientTls::load(&config).unwrap());
+    let machine = || polyraft::NoMachine::new("no group is used".to_owned());
+    let cluster = polyraft::LocalCluster::start(1, machine).await.unwrap();
+    let node = cluster.node(1);
+    tokio::spawn(tls.clone().report_dates(node.clone(), vec!["log".into()]));
+    for is_refused in [true, false] {
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while node.fitness().refusal("log").is_some() != is_refused {
+            assert!(Instant::now() < deadline, "refused: {}", !is_refused);
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        write(&config, now - DAY / 2);
+        tls.reload();
+    }
+    cluster.stop().await;
+}
