@@ -204,7 +204,7 @@ async fn an_unfit_backup_is_refused_by_name_before_any_change() {
         ("manifest.json", |_| None, "this backup is incomplete"),
         ("manifest.json", |it| Some(it[..100].into()), "manifest.json is damaged"),
         ("manifest.json", |it| edited(it, "first", "other"), "manifest.json is damaged"),
-        ("manifest.json", |it| edited(it, "_backup\": 2", "_backup\": 3"), "a newer polyraft"),
+        ("manifest.json", |it| edited(it, "_backup\": 2", "_backup\": 4"), "a newer polyraft"),
     ];
     for (file, damage, why) in cases {
         let path = taken.dir.join(file);

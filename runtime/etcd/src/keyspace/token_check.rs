@@ -21,19 +21,25 @@ impl KeyspaceHandle {
     pub async fn check_token(&mut self) -> Result<(), Status> {
         let proof = proof_of(&std::mem::take(&mut self.caller.token));
         self.caller.proof = Some(proof.clone().unwrap_or_default());
-        let Some(proof) = proof.filter(|_| !self.renew_token()) else { return Ok(()) };
-        // The end is judged here: the replica that answers has only its own clock, which may be wrong.
-        let Some(end) = self.future_end_of(&proof).await? else {
-            self.caller.proof = Some(TokenProof::default());
+        if self.renew_token() {
             return Ok(());
+        }
+        // The end is judged here: the replica that answers has only its own clock, which may be wrong.
+        let current = match proof {
+            Some(proof) => self.future_end_of(&proof).await?.map(|end| (proof, end)),
+            None => None,
         };
+        let proof = current.as_ref().map(|(proof, _)| proof.clone());
+        self.caller.proof = Some(proof.clone().unwrap_or_default());
         match self.auth_status(Access::Identified, true).await {
             Ok(status) if status.enabled => {
-                self.commons.tokens.add(self.group.id(), &proof, end);
-                self.renew_token();
+                if let Some((proof, end)) = current {
+                    self.commons.tokens.add(self.group.id(), &proof, end);
+                    self.renew_token();
+                }
             }
-            // This replica may be behind the entry that enables authentication.
-            Ok(_) => {}
+            // This replica may be behind the entry that enables authentication. Without that, any token will do.
+            Ok(_) => self.caller.proof = proof,
             Err(status) if status.code() == Code::Unauthenticated => {
                 self.caller.proof = Some(TokenProof::default());
             }

@@ -372,7 +372,7 @@ mod tests {
         let saved = SavedGroup { encrypted_to: Some(1), ..SavedGroup::default() };
         let mut writer = Writer::new(dir.path().into(), saved, true, Some(Arc::new(Reversal)));
         for file in [1, 2] {
-            writer.add_piece((file, 0), &vec![file as u8; 3 << 20]).unwrap();
+            writer.add_piece((file, 0), &[file as u8; 1_000]).unwrap();
         }
         let (dir, saved) = (dir.path(), &writer.saved);
         let [first, second] = Vec::from_iter(saved.parts()).try_into().unwrap();
