@@ -48,13 +48,7 @@ pub async fn restore(
         Ok((files::read_registry(&backup)?, backup))
     });
     let (registry, backup) = found.await?;
-    if options.decryption.is_none() && backup.manifest.groups.iter().any(SavedGroup::is_encrypted) {
-        let why = format!(
-            "it is encrypted, and needs the private key of {}",
-            listed(&backup.manifest.recipients)
-        );
-        return Err(BackupError::Unfit { dir: backup.dir, why });
-    }
+    check_has_key(&backup, &options)?;
     let (catalogue, present) = transfer::catalogue(cluster).await?;
     let left_out = history::left_out_partitions(&backup.manifest, &registry);
     let groups = select(&backup, &left_out, &catalogue.cluster, &options)?;
@@ -112,6 +106,16 @@ pub async fn restore(
     }
     let Filled { restored, replaced, skipped, copying, faulted, .. } = filled;
     Ok(Restored { backup, restored, replaced, skipped, copying, faulted, warnings, has_settings })
+}
+
+fn check_has_key(backup: &Backup, options: &RestoreOptions) -> Result<(), BackupError> {
+    if options.decryption.is_some() || !backup.manifest.groups.iter().any(SavedGroup::is_encrypted)
+    {
+        return Ok(());
+    }
+    let keys = listed(&backup.manifest.recipients);
+    let why = format!("it is encrypted, and needs the private key of {keys}");
+    Err(BackupError::Unfit { dir: backup.dir.clone(), why })
 }
 
 /// See [`RestoreOptions::settings`] and [`RestoreOptions::topic_settings`].

@@ -99,9 +99,13 @@ impl Cli {
         Self::command().arg(argument)
     }
 
-    /// A node must start whatever an operator has left in the environment.
+    /// The other commands must work whatever an operator has left in the environment.
     fn asks_nodes(&self) -> bool {
-        !matches!(self.command, Command::Dev(_) | Command::Node(_))
+        use cluster_commands::ClusterCommands::Init;
+        !matches!(
+            self.command,
+            Command::Dev(_) | Command::Node(_) | Command::Certs(_) | Command::Cluster(Init(_))
+        )
     }
 
     /// Runs the command to its end; returns what the process is to end with.

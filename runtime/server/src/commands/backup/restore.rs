@@ -152,12 +152,7 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), CommandError> {
     let (is_renamed, asked) = (rename.is_some(), groups.clone());
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let held_until_ms = now.saturating_add(hold_retention).as_millis().min(i64::MAX as u128) as u64;
-    let hold = [(RETENTION_HOLD_SETTING.to_owned(), held_until_ms.to_string())];
-    options.settings.insert(PARTITION_KIND.to_owned(), hold.into());
-    options
-        .state_versions
-        .extend([PARTITION_KIND, CLUSTER_KIND].map(|it| (it.to_owned(), WITH_COMPACTION)));
-    options.topic_settings = Some(restored_settings);
+    add_kafkas_options(&mut options, held_until_ms);
     (options.dry_run, options.decryption) = (dry_run, decryption);
     (options.groups, options.rename) = (groups, rename);
     options.kinds_renamed = Some(vec![KEYSPACE.to_owned()]);
@@ -201,6 +196,14 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), CommandError> {
     )?;
     print(&format!("groups restored: {restored}{skipped}; {took:.1} s\n"))?;
     check_replicas(&done)
+}
+
+fn add_kafkas_options(options: &mut RestoreOptions, held_until_ms: u64) {
+    let hold = [(RETENTION_HOLD_SETTING.to_owned(), held_until_ms.to_string())];
+    options.settings.insert(PARTITION_KIND.to_owned(), hold.into());
+    let kinds = [PARTITION_KIND, CLUSTER_KIND];
+    options.state_versions.extend(kinds.map(|it| (it.to_owned(), WITH_COMPACTION)));
+    options.topic_settings = Some(restored_settings);
 }
 
 fn check_replicas(done: &Restored) -> Result<(), CommandError> {

@@ -196,6 +196,11 @@ fn advice_on(problem: &str) -> (&'static str, Level, &'static str) {
         ),
         "broken_link" | "slow_link" => ("faulty link", Level::Degraded, CHECK_NETWORK),
         "certificate" => ("certificate ends", Level::Warning, "Renew it. See deploy/SECURITY.md."),
+        "expired" => (
+            "certificate expired",
+            Level::Degraded,
+            "Its log says which. Renew it: see deploy/SECURITY.md.",
+        ),
         "wrong_clock" => ("wrong clock", Level::Warning, "Synchronise its clock."),
         "injected" => (
             "faults injected",

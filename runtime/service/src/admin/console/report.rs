@@ -153,7 +153,7 @@ fn problems(node: &Node, status: &polyraft::NodeStatus) -> Vec<(String, String)>
             name => (name, impairment.to_string()),
         });
     }
-    found.extend(ending_certificate(status).map(|text| ("certificate", text)));
+    found.extend(ending_certificate(status));
     let mut faulted = status.groups.iter().filter_map(|it| match &it.health {
         polyraft::Health::Faulted(why) => Some((it.group, why)),
         _ => None,
@@ -172,16 +172,15 @@ fn problems(node: &Node, status: &polyraft::NodeStatus) -> Vec<(String, String)>
 }
 
 /// Of this node, for its peers or any port.
-fn ending_certificate(status: &polyraft::NodeStatus) -> Option<String> {
+fn ending_certificate(status: &polyraft::NodeStatus) -> Option<(&'static str, String)> {
     let for_peers = status.certificates.leaf_expires().min(status.certificates.authority_expires());
     let for_clients = first_end().map(|end| end.try_into().unwrap_or(0));
     let end = UNIX_EPOCH + Duration::from_secs(for_clients.unwrap_or(u64::MAX).min(for_peers));
     // A node without TLS has none.
-    (for_peers > 0 && end < SystemTime::now() + CERTIFICATE_NOTICE).then(|| {
-        format!(
-            "one of its certificates is valid only until {}",
-            humantime::format_rfc3339_seconds(end)
-        )
+    let (now, time) = (SystemTime::now(), humantime::format_rfc3339_seconds(end));
+    (for_peers > 0 && end < now + CERTIFICATE_NOTICE).then(|| match end < now {
+        true => ("expired", format!("one of its certificates has expired, at {time}")),
+        false => ("certificate", format!("one of its certificates is valid only until {time}")),
     })
 }
 
