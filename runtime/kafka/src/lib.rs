@@ -3,12 +3,11 @@
 //! ```text
 //! service → connection ─┬→ log ───────┬→ partition → records → protocol
 //!                       ├→ consumers ─┤
+//!                       ├→ transactions
 //!                       └→ admin ─────┴→ cluster → security
 //! ```
 //!
 //! This crate is internal to `polyraft-server`, which re-exports the stable part. It uses only the public API of `polyraft`.
-//!
-//! Not here: transactions, which are refused.
 
 // They panic where nobody reads: see `polyraft_service::process::output`.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
@@ -23,6 +22,7 @@ mod disk;
 mod log;
 pub mod metric_catalogue;
 mod metrics;
+mod participant;
 mod partition;
 mod protocol;
 mod records;
@@ -34,9 +34,12 @@ mod settings;
 #[cfg(feature = "simulation")]
 pub mod simulation;
 mod topic_settings;
+mod transactions;
 mod user_routes;
 
-pub use cluster::{CLUSTER_KIND, GROUPS_KIND, PARTITION_KIND};
+pub use cluster::{
+    CLUSTER_KIND, GROUPS_KIND, PARTITION_KIND, TRANSACTIONS_KIND, WITH_TRANSACTIONS,
+};
 pub use restored_defaults::restored_settings;
 pub use service::{BoundPort, KafkaPort, services};
 pub use settings::{KafkaListener, KafkaSettings, SettingsError};

@@ -74,4 +74,6 @@ table! {
         => "Requests of Kafka's protocol.";
     Gauge "polyraft_kafka_retention_overdue_seconds" Seconds [] None "a partition that applies nothing"
         => "Longest time that a partition on this node has held a segment that retention should remove.";
+    Gauge "polyraft_kafka_transaction_oldest_seconds" Seconds [] None "an open transaction"
+        => "Age of the oldest transaction that is open in a partition which this node leads. Readers of committed records wait for it.";
 }

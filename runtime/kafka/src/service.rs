@@ -18,7 +18,7 @@ use tokio::net::TcpListener;
 
 use crate::cluster::{
     CLUSTER_KIND, CLUSTER_VERSION, Cluster, ClusterMachine, GROUPS_KIND, INTERNAL_TOPICS,
-    ListenerRow, PARTITION_KIND,
+    ListenerRow, PARTITION_KIND, TRANSACTIONS_KIND,
 };
 use crate::connection::{ListenerRules, Server};
 use crate::consumers::{Coordinators, GroupsMachine};
@@ -28,6 +28,7 @@ use crate::retention::Retention;
 use crate::security::FirstUser;
 use crate::settings::{KafkaSettings, host_and_port};
 use crate::topic_settings::cluster_defaults::{self, ClusterDefaults};
+use crate::transactions::{self, Resolver, TransactionsMachine};
 use crate::{disk, metric_catalogue, topic_settings, user_routes};
 
 /// A background task. It runs until it is dropped.
@@ -78,6 +79,11 @@ pub fn services(port: Option<KafkaPort>) -> Vec<Box<dyn Service>> {
         Box::new(Partitions { port, tails: Arc::default() }),
         Box::new(Internal { kind: GROUPS_KIND, machine: || Box::new(GroupsMachine), has_listener }),
         Box::new(Internal {
+            kind: TRANSACTIONS_KIND,
+            machine: || Box::<TransactionsMachine>::default(),
+            has_listener,
+        }),
+        Box::new(Internal {
             kind: CLUSTER_KIND,
             machine: || Box::new(ClusterMachine),
             has_listener,
@@ -123,7 +129,8 @@ impl Service for Partitions {
         for (role, routes) in user_routes::routes(cluster.clone()) {
             host.add_admin_routes(role, routes);
         }
-        run_duties(&cluster, &tails, |task| host.until_stopped(task));
+        let resolver = run_duties(&cluster, &tails, |task| host.until_stopped(task));
+        host.add_to_console(move |report| resolver.report(report));
         let reported = tails.clone();
         host.add_to_console(move |report| {
             for tail in reported.all() {
@@ -147,7 +154,8 @@ impl Service for Partitions {
         });
         for (socket, tls, rules) in further.chain([first]) {
             if let Some(tls) = tls.clone() {
-                let kinds = vec![PARTITION_KIND.into(), GROUPS_KIND.into()];
+                let kinds =
+                    vec![PARTITION_KIND.into(), GROUPS_KIND.into(), TRANSACTIONS_KIND.into()];
                 host.until_stopped(tls.report_dates(host.node.clone(), kinds));
             }
             let listener = Listener::new(socket, "kafka", descriptors::for_clients())
@@ -208,7 +216,7 @@ fn rule_of_internal_topic(_: &Registry, action: TopicAction<'_>) -> Result<(), S
             "an internal topic has the setting {FIRST_SETTING} and no other; only its replicas can be altered"
         ),
         TopicAction::Delete => {
-            "this topic is internal, and has all of Kafka's users, or all committed offsets; --accept-data-loss deletes it".into()
+            "this topic is internal, and has all of Kafka's users, committed offsets or transactions; --accept-data-loss deletes it".into()
         }
         _ => return Ok(()),
     })
@@ -234,10 +242,18 @@ pub(crate) fn partition_machine(tails: &Tails, group: &GroupSpec) -> Box<dyn Sta
 }
 
 /// Spawns the tasks of every node.
-pub(crate) fn run_duties(cluster: &Arc<Cluster>, tails: &Arc<Tails>, mut spawn: impl FnMut(Task)) {
+pub(crate) fn run_duties(
+    cluster: &Arc<Cluster>,
+    tails: &Arc<Tails>,
+    mut spawn: impl FnMut(Task),
+) -> Arc<Resolver> {
     spawn(Box::pin(cluster.clone().run()));
     spawn(Box::pin(disk::watch(cluster.clone())));
     spawn(Box::pin(Retention::new(cluster.clone(), tails.clone()).run()));
+    spawn(Box::pin(transactions::coordinate(cluster.clone())));
+    let resolver = Resolver::new(cluster.clone(), tails.clone());
+    spawn(Box::pin(resolver.clone().run()));
+    resolver
 }
 
 /// Spawns those of a node with a listener, and returns what serves its connections.

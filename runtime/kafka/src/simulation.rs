@@ -6,7 +6,9 @@ use bytes::Bytes;
 use polyraft::{GroupSpec, Node, StateMachine};
 use polyraft_service::listener::Connection;
 
-use crate::cluster::{CLUSTER_KIND, Cluster, ClusterMachine, GROUPS_KIND, PARTITION_KIND};
+use crate::cluster::{
+    CLUSTER_KIND, Cluster, ClusterMachine, GROUPS_KIND, PARTITION_KIND, TRANSACTIONS_KIND,
+};
 use crate::connection::Server;
 use crate::consumers::GroupsMachine;
 use crate::partition::{LongCommands, Tails};
@@ -15,6 +17,7 @@ use crate::records::{self, Rules};
 use crate::security::{Grant, Right, Scope, UserChange, UserSetup};
 use crate::service::{Task, partition_machine, run_duties, run_server};
 use crate::settings::KafkaSettings;
+use crate::transactions::TransactionsMachine;
 use crate::user_routes::change;
 
 /// The state machines of one run of a node.
@@ -39,6 +42,7 @@ impl Machines {
         match group.partition()?.kind {
             PARTITION_KIND => Some(partition_machine(&self.0, group)),
             GROUPS_KIND => Some(Box::new(GroupsMachine)),
+            TRANSACTIONS_KIND => Some(Box::<TransactionsMachine>::default()),
             CLUSTER_KIND => Some(Box::new(ClusterMachine)),
             _ => None,
         }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! sim --seed N [--count M] [--jobs J] [--trace] [--workload core|faults|bootstrap|snapshots|members|careless|topics|
-//!     sessions|disasters|comparisons|files|damage|lasting|absence|waits|kafka|etcd|backups]
+//!     sessions|disasters|comparisons|files|damage|lasting|absence|waits|kafka|compaction|transactions|etcd|backups]
 //! sim --controls [--jobs J] [--workload …]
 //! sim scale [--nodes N] [--partitions A,B,…] [--voters V]
 //! ```

@@ -81,6 +81,8 @@ pub enum Workload {
     Kafka,
     /// The same for a compacted topic.
     Compaction,
+    /// The same for transactions.
+    Transactions,
     /// The same for etcd's service.
     Etcd,
     /// Backups, restores, recoveries and removals, with a bank and Kafka's consumers.
@@ -89,7 +91,7 @@ pub enum Workload {
 
 impl Workload {
     /// All of them.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::Faults,
         Self::Bootstrap,
         Self::Snapshots,
@@ -106,6 +108,7 @@ impl Workload {
         Self::Waits,
         Self::Kafka,
         Self::Compaction,
+        Self::Transactions,
         Self::Etcd,
         Self::Backups,
     ];
@@ -201,6 +204,7 @@ impl Run {
                 Workload::Compaction => {
                     Box::pin(services::play::<services::Compaction>(self)).await
                 }
+                Workload::Transactions => Box::pin(services::play::<services::Transactions>(self)).await,
                 Workload::Etcd => Box::pin(services::play::<services::Etcd>(self)).await,
                 Workload::Backups => Box::pin(services::backups::play(self)).await,
                 Workload::Sessions => Box::pin(sessions::play(self)).await,

@@ -212,6 +212,12 @@ fn compaction_keeps_the_last_value_of_each_key() {
 }
 
 #[test]
+fn transactions_are_whole_and_none_hangs() {
+    let needed = ["held up", "aborted", "fenced", "stalled", "restored", "topic restored"];
+    assert_holds(Workload::Transactions, 15, &needed);
+}
+
+#[test]
 fn etcds_clients_lose_nothing_and_go_on() {
     let needed = ["held up", "watch ended", "watcher", "locker", "removed user refused"];
     assert_holds(Workload::Etcd, 15, &needed);

@@ -144,10 +144,15 @@ fn enforceable(asked: &AclCreation) -> Result<(&str, Acl), String> {
     let user = user.ok_or_else(|| {
         format!("principal {}: an ACL is for one user; give {USER}NAME", quoted(principal))
     })?;
-    let types = [ResourceType::Topic, ResourceType::Group, ResourceType::Cluster];
+    let types = [
+        ResourceType::Topic,
+        ResourceType::Group,
+        ResourceType::Cluster,
+        ResourceType::TransactionalId,
+    ];
     let resource_type = types.into_iter().find(|it| *it as i8 == asked.resource_type);
     let resource_type = resource_type.ok_or_else(|| {
-        let rule = "only topics, groups and the cluster have ACLs; transactions and delegation tokens are not served";
+        let rule = "only topics, groups, transactional ids and the cluster have ACLs; delegation tokens are not served";
         format!("resource type {}: {rule}", asked.resource_type)
     })?;
     if resource_type == ResourceType::Cluster && name != CLUSTER_NAME {

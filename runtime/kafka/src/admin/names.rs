@@ -16,7 +16,8 @@ use crate::topic_settings::quoted;
 
 const NAME_BYTES_MAX: usize = 249;
 /// The server's own topics, and the one that Kafka keeps for itself.
-const RESERVED: [&str; 3] = ["__consumer_offsets", "__kafka_cluster", "__cluster_metadata"];
+const RESERVED: [&str; 4] =
+    ["__consumer_offsets", "__transaction_state", "__kafka_cluster", "__cluster_metadata"];
 
 /// Checks the form of a topic's name.
 pub fn check(name: &str) -> Result<(), Failure> {

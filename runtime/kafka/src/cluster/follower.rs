@@ -34,7 +34,7 @@ impl Cluster {
     }
 
     /// Waits until `find` finds something in the node's metadata.
-    pub(super) async fn await_metadata<T>(&self, find: impl Fn() -> Option<T>) -> T {
+    pub(crate) async fn await_metadata<T>(&self, find: impl Fn() -> Option<T>) -> T {
         loop {
             let mut changes = self.node.watch_metadata(self.node.metadata().revision());
             if let Some(found) = find() {

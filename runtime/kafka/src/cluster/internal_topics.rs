@@ -1,4 +1,4 @@
-//! The two internal topics: created on first use, with a voter on each node, up to five.
+//! The internal topics: created on first use, with a voter on each node, up to five.
 
 use std::time::Duration;
 
@@ -6,7 +6,8 @@ use polyraft::{GroupHandle, MetadataError, Topic, TopicSpec};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    CLUSTER_KIND, CLUSTER_TOPIC, CLUSTER_VERSION, Cluster, GROUPS_KIND, Shared, Unavailable,
+    CLUSTER_KIND, CLUSTER_TOPIC, CLUSTER_VERSION, Cluster, GROUPS_KIND, Shared, TRANSACTIONS_KIND,
+    Unavailable,
 };
 
 /// Longest that a caller waits for an internal topic.
@@ -31,9 +32,14 @@ struct Internal {
 
 const SHARED: Internal = Internal { name: CLUSTER_TOPIC, kind: CLUSTER_KIND, partitions: 1 };
 const GROUPS: Internal = Internal { name: "__consumer_offsets", kind: GROUPS_KIND, partitions: 16 };
+const TRANSACTIONS: Internal = Internal {
+    name: "__transaction_state",
+    kind: TRANSACTIONS_KIND,
+    partitions: crate::transactions::PARTITIONS,
+};
 
 /// Their names.
-pub(crate) const INTERNAL_TOPICS: [&str; 2] = [SHARED.name, GROUPS.name];
+pub(crate) const INTERNAL_TOPICS: [&str; 3] = [SHARED.name, GROUPS.name, TRANSACTIONS.name];
 
 impl Unavailable {
     /// The brokers and users were not read in time.
@@ -87,6 +93,19 @@ impl Cluster {
         self.existing(&GROUPS)
     }
 
+    /// The topic whose partitions coordinate transactions. The cluster must have their version.
+    ///
+    /// # Errors
+    /// It does not exist, and cannot be created now.
+    pub async fn transactions_topic(&self) -> Result<Topic, Unavailable> {
+        self.ensure(&TRANSACTIONS).await
+    }
+
+    /// The same, if this node has read of it.
+    pub fn existing_transactions_topic(&self) -> Option<Topic> {
+        self.existing(&TRANSACTIONS)
+    }
+
     pub(super) async fn shared_group(&self) -> Result<GroupHandle, Unavailable> {
         let group = self.node.partition(&self.ensure(&SHARED).await?, 0);
         group.ok_or_else(|| Unavailable(format!("the topic {} has not started", SHARED.name)))
@@ -113,7 +132,9 @@ impl Cluster {
 
     /// Gives the internal topics more voters, or has the registry do so from now on.
     pub(super) async fn grow(&self) -> Result<(), MetadataError> {
-        for topic in [&SHARED, &GROUPS].into_iter().filter_map(|it| self.existing(it)) {
+        for topic in
+            [&SHARED, &GROUPS, &TRANSACTIONS].into_iter().filter_map(|it| self.existing(it))
+        {
             let mut config = topic.config().clone();
             if self.node.metadata().version() >= WITH_VOTERS_MAX {
                 config.voters_max.get_or_insert(config.spread.voters.max(VOTERS_MAX));

@@ -46,6 +46,10 @@ pub use crate::topic_settings::cluster_defaults::{CLUSTER_KIND, CLUSTER_TOPIC};
 pub const PARTITION_KIND: &str = "kafka";
 /// The kind of the internal topic whose partitions coordinate consumer groups.
 pub const GROUPS_KIND: &str = "kafka-groups";
+/// The kind of the one whose partitions coordinate transactions.
+pub const TRANSACTIONS_KIND: &str = "kafka-transactions";
+/// The cluster version from which every node has transactions.
+pub const WITH_TRANSACTIONS: u32 = 16;
 /// The cluster version from which every node has this service.
 pub const CLUSTER_VERSION: u32 = 10;
 /// The one from which every node enforces ACLs, knows passwords of one mechanism, and stores further listeners.
@@ -175,6 +179,11 @@ impl Cluster {
     /// Kafka's cluster id: the cluster's name.
     pub fn id(&self) -> String {
         self.node.cluster().to_owned()
+    }
+
+    /// The cluster version. A node may read it in the registry a moment before it has stored it.
+    pub fn version(&self) -> u32 {
+        self.node.cluster_version().max(self.node.metadata().version())
     }
 
     /// This broker's id.

@@ -9,9 +9,9 @@ use polyraft::Obstacle;
 use tokio::time::{Instant, sleep};
 
 use super::internal_topics::READY_MAX;
-use super::{Cluster, GROUPS_KIND, PARTITION_KIND, Unavailable};
+use super::{Cluster, GROUPS_KIND, PARTITION_KIND, TRANSACTIONS_KIND, Unavailable};
 
-const KINDS: [&str; 2] = [PARTITION_KIND, GROUPS_KIND];
+const KINDS: [&str; 3] = [PARTITION_KIND, GROUPS_KIND, TRANSACTIONS_KIND];
 /// Between two checks, until the shared state is read.
 const POLL: Duration = Duration::from_millis(250);
 

@@ -6,7 +6,7 @@ use polyraft_service::mutation::Mutation;
 
 use super::key_map::KeyMap;
 use super::plan::Plan;
-use crate::partition::{Checkpoint, batches};
+use crate::partition::{Aborts, Checkpoint, batches};
 use crate::records::{self, BatchHeader, Keyed, Unreadable};
 
 pub struct Filter {
@@ -28,9 +28,14 @@ impl Filter {
     }
 
     /// Notes the keys of the next batches of the log.
-    pub fn map(&mut self, data: &[u8]) -> Result<(), Unreadable> {
+    pub fn map(&mut self, data: &[u8], aborts: &Aborts) -> Result<(), Unreadable> {
         let Self { keys, dirty_from, checkpoint } = self;
         for (at, header) in batches(data).filter(|(_, it)| it.last_offset() >= *dirty_from) {
+            // Markers become ripe as tombstones do.
+            checkpoint.has_tombstones |= header.is_marker();
+            if header.is_marker() || aborts.has(&header) && !Mutation::AbortedKeysMapped.is_on() {
+                continue;
+            }
             let note = |Keyed { offset, key, is_tombstone }: Keyed<'_>| {
                 if let Some(key) = key.filter(|_| offset >= *dirty_from) {
                     if offset >= checkpoint.limit || !keys.put(key, offset) {
@@ -50,9 +55,9 @@ impl Filter {
     }
 
     /// Whether [`Self::survivors`] would differ from `data`.
-    pub fn changes(&self, data: &[u8]) -> Result<bool, Unreadable> {
+    pub fn changes(&self, data: &[u8], aborts: &Aborts) -> Result<bool, Unreadable> {
         for (at, header) in batches(data) {
-            let stays = self.judge(&header, &data[at..at + header.bytes])?;
+            let stays = self.judge(&header, &data[at..at + header.bytes], aborts)?;
             if stays.contains(&false) || stays.is_empty() && !self.is_last(&header) {
                 return Ok(true);
             }
@@ -61,11 +66,11 @@ impl Filter {
     }
 
     /// What is left of the batches in `data`.
-    pub fn survivors(&self, data: &[u8]) -> Result<Vec<u8>, Unreadable> {
+    pub fn survivors(&self, data: &[u8], aborts: &Aborts) -> Result<Vec<u8>, Unreadable> {
         let mut out = Vec::new();
         for (at, header) in batches(data) {
             let batch = &data[at..at + header.bytes];
-            let stays = self.judge(&header, batch)?;
+            let stays = self.judge(&header, batch, aborts)?;
             if stays.contains(&true) || self.is_last(&header) {
                 match stays.contains(&false) {
                     true => records::rewrite(&header, batch, &stays, &mut out)?,
@@ -82,10 +87,21 @@ impl Filter {
     }
 
     /// Whether each record stays.
-    fn judge(&self, header: &BatchHeader, batch: &[u8]) -> Result<Vec<bool>, Unreadable> {
+    fn judge(
+        &self,
+        header: &BatchHeader,
+        batch: &[u8],
+        aborts: &Aborts,
+    ) -> Result<Vec<bool>, Unreadable> {
+        if header.is_marker() {
+            return Ok(vec![
+                header.base_offset >= self.checkpoint.ripe_until || self.is_last(header),
+            ]);
+        }
+        let is_void = aborts.has(header) && header.base_offset < self.checkpoint.limit;
         let mut stays = Vec::new();
         records::each_key::<()>(header, batch, |record| {
-            stays.push(self.stays(record));
+            stays.push(!is_void && self.stays(record));
             ControlFlow::Continue(())
         })?;
         Ok(stays)

@@ -18,7 +18,7 @@ use super::plan::Plan;
 use crate::cluster::{Cluster, PARTITION_KIND};
 use crate::metrics::METERS;
 use crate::partition::{
-    Clean, Partition, Place, Query, Roll, Segment, Tail, batches, offset_after,
+    Aborts, Clean, Partition, Place, Query, Roll, Segment, Tail, batches, offset_after,
 };
 use crate::records::Unreadable;
 use crate::topic_settings::{MESSAGE_BYTES_MAX, TopicSettings, WITH_COMPACTION};
@@ -147,7 +147,7 @@ impl Pass<'_> {
             // After retention the place is in a later segment, or there is none.
             let query = Query { offset: Some(offset), ..Query::default() };
             let Some(place) = self.partition.ask_stale(query).await?.place else { break };
-            let data = match self.read(place, offset).await {
+            let (data, aborts) = match self.read(place, offset).await {
                 Err(Stopped::Changed) if self.tail.summary().start > offset => {
                     offset = self.tail.summary().start;
                     continue;
@@ -155,7 +155,7 @@ impl Pass<'_> {
                 data => data?,
             };
             offset = offset_after(&data).ok_or(Stopped::Changed)?;
-            filter = work_on(data, move |data| filter.map(data).map(|()| filter)).await?;
+            filter = work_on(data, move |data| filter.map(data, &aborts).map(|()| filter)).await?;
         }
         Ok(Arc::new(filter))
     }
@@ -173,11 +173,11 @@ impl Pass<'_> {
         }
         while clean.next_front < segment.bytes {
             (clean.from, clean.front) = (clean.to, clean.next_front);
-            let data = self.read_at(segment, clean.front).await?;
+            let (data, aborts) = self.read_at(segment, clean.front).await?;
             clean.to = offset_after(&data).ok_or(Stopped::Changed)?;
             clean.next_front += data.len() as u64;
             let (filter, bytes) = (filter.clone(), data.len());
-            let survivors = work_on(data, move |data| filter.survivors(data)).await?;
+            let survivors = work_on(data, move |data| filter.survivors(data, &aborts)).await?;
             if survivors.len() > MESSAGE_BYTES_MAX {
                 return Err(Stopped::Grown(survivors.len()));
             }
@@ -194,26 +194,38 @@ impl Pass<'_> {
         // That variant looks only at the first batches.
         let end = if Mutation::SmallGainSkipped.is_on() { position + 1 } else { segment.bytes };
         while position < end {
-            let (data, filter) = (self.read_at(segment, position).await?, filter.clone());
+            let ((data, aborts), filter) = (self.read_at(segment, position).await?, filter.clone());
             position += data.len() as u64;
-            if work_on(data, move |data| filter.changes(data)).await? {
+            if work_on(data, move |data| filter.changes(data, &aborts)).await? {
                 return Ok(true);
             }
         }
         Ok(false)
     }
 
-    async fn read_at(&mut self, segment: Segment, position: u64) -> Result<Bytes, Stopped> {
+    async fn read_at(
+        &mut self,
+        segment: Segment,
+        position: u64,
+    ) -> Result<(Bytes, Aborts), Stopped> {
         self.read(Place { segment, position, is_exact: true }, 0).await
     }
 
-    /// One batch at least.
-    async fn read(&mut self, place: Place, offset: i64) -> Result<Bytes, Stopped> {
+    /// One batch at least, and the aborts among those that are decided.
+    async fn read(&mut self, place: Place, offset: i64) -> Result<(Bytes, Aborts), Stopped> {
         let rate = self.cluster.settings.cleaner_bytes_per_second;
         let bytes_max = CHUNK_BYTES_MAX.min(rate / CHUNKS_PER_SECOND) as usize;
         let data = self.partition.read(place, offset, bytes_max).await?;
         self.pace.admit(data.len() as u64 / READ_BYTES_PER_WRITTEN).await;
-        if data.is_empty() { Err(Stopped::Changed) } else { Ok(data) }
+        let known = self.tail.summary().bounds();
+        let decided =
+            batches(&data).map(|(_, it)| it).filter(|it| it.last_offset() < known.stable());
+        let aborts = self.partition.aborts(place, decided, known.aborts_end).await?;
+        if data.is_empty() || !aborts.is_confirmed {
+            Err(Stopped::Changed)
+        } else {
+            Ok((data, aborts))
+        }
     }
 
     /// Survivors take space before their segment frees any, and a replica that copies the files would never catch up with them.

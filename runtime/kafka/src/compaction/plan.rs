@@ -42,8 +42,12 @@ impl Plan {
         let closes = summary.active.filter(is_overdue).map(|it| Close { file: it.file() });
 
         let dirty_from = closed.cleaned.until.max(summary.start);
-        let dirty =
-            closed.from(dirty_from).take_while(|it| age_ms(it.appended_ms) >= rules.lag_min_ms);
+        let is_decided = |it: &Segment| {
+            summary.open_from.is_none_or(|from| it.end <= from) || Mutation::OpenCompacted.is_on()
+        };
+        let is_cleanable =
+            |it: &&Segment| age_ms(it.appended_ms) >= rules.lag_min_ms && is_decided(it);
+        let dirty = closed.from(dirty_from).take_while(is_cleanable);
         let limit = dirty.clone().last().map_or(dirty_from, |it| it.end);
         let dirty_bytes = dirty.clone().map(|it| bytes_from(it, dirty_from)).sum::<u64>();
         let walked = closed.segments.iter().take_while(|it| it.base < limit);

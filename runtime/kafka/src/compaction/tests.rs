@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 
 use super::filter::Filter;
 use super::plan::Plan;
-use crate::partition::{Closed, Segment, Summary, batches};
+use crate::partition::{Aborts, Closed, Segment, Summary, batches};
 use crate::records::testing::{Codec, keyed_batch};
 use crate::records::{each_key, first_at_or_after};
 use crate::topic_settings::TopicSettings;
@@ -95,8 +95,8 @@ fn survivors_keep_their_offsets_timestamps_and_codec() {
         let survivors = |limit, ripe_until, memory_bytes| {
             let mut filter =
                 Filter::new(&Plan { limit, ripe_until, ..Plan::default() }, memory_bytes);
-            filter.map(&batch).unwrap();
-            (filter.survivors(&batch).unwrap(), filter.checkpoint)
+            filter.map(&batch, &Aborts::none()).unwrap();
+            (filter.survivors(&batch, &Aborts::none()).unwrap(), filter.checkpoint)
         };
         let (left, checkpoint) = survivors(5, 0, 1 << 20);
         let (_, header) = batches(&left).next().unwrap();
@@ -117,9 +117,12 @@ fn only_the_last_batch_of_a_pass_stays_without_records() {
     let batch = keyed_batch(Codec::Zstd, &[(1, Some(b"a"), None)]);
     let filter =
         |limit| Filter::new(&Plan { limit, ripe_until: limit, ..Plan::default() }, 1 << 20);
-    let empty = filter(1).survivors(&batch).unwrap();
+    let empty = filter(1).survivors(&batch, &Aborts::none()).unwrap();
     let decoded = kafka_protocol::records::RecordBatchDecoder::decode(&mut &empty[..]).unwrap();
     assert_eq!((empty.len(), decoded.records.len()), (61, 0));
-    assert_eq!([1, 2].map(|limit| filter(limit).changes(&empty).unwrap()), [false, true]);
-    assert!(filter(2).survivors(&empty).unwrap().is_empty());
+    assert_eq!(
+        [1, 2].map(|limit| filter(limit).changes(&empty, &Aborts::none()).unwrap()),
+        [false, true]
+    );
+    assert!(filter(2).survivors(&empty, &Aborts::none()).unwrap().is_empty());
 }

@@ -16,12 +16,13 @@ use super::{End, ListenerRules, Pending, Reply, Server};
 use super::{redirect, versions};
 use crate::admin;
 use crate::audit;
-use crate::cluster::{Unavailable, Users};
+use crate::cluster::{Unavailable, Users, WITH_TRANSACTIONS};
 use crate::log::order::ProduceOrder;
 use crate::log::produce::Source;
 use crate::log::read_ahead::ReadAhead;
 use crate::metrics::{CloseReason, METERS};
 use crate::protocol::api_versions::ApiVersionsRequest;
+use crate::protocol::end_txn::EndTxnRequest;
 use crate::protocol::fetch::FetchRequest;
 use crate::protocol::produce::ProduceRequest;
 use crate::protocol::sasl_authenticate::SaslAuthenticateRequest;
@@ -31,6 +32,7 @@ use crate::protocol::{
     encode_response,
 };
 use crate::security::{Caller, Session};
+use crate::transactions::{LateEnds, Transactions};
 
 /// Delays the answer to a wrong password.
 const REFUSAL_PAUSE: Duration = Duration::from_millis(100);
@@ -45,6 +47,7 @@ pub struct Dispatcher {
     session: Option<Session>,
     order: ProduceOrder,
     ahead: Arc<ReadAhead>,
+    ends: Arc<LateEnds>,
     opened: Instant,
     stop: watch::Receiver<bool>,
 }
@@ -130,7 +133,8 @@ impl Dispatcher {
         };
         let (order, opened) = (ProduceOrder::default(), Instant::now());
         let (ahead, stop) = (Arc::default(), connection.stop.clone());
-        Self { server, rules, certified, session: Some(session), order, ahead, opened, stop }
+        let ends = Arc::new(LateEnds::new(&server.logs.transactions));
+        Self { server, rules, certified, session: Some(session), order, ahead, ends, opened, stop }
     }
 
     pub fn is_authenticated(&self) -> bool {
@@ -168,7 +172,9 @@ impl Dispatcher {
         let key = ApiKey::from_code(api_key).ok_or_else(unknown)?;
         let mut call = Call { key, version, correlation_id, frame, began: Instant::now() };
         match key {
-            ApiKey::ApiVersions => now(api_versions(call)?),
+            ApiKey::ApiVersions => {
+                now(api_versions(call, self.server.logs.cluster.version() >= WITH_TRANSACTIONS)?)
+            }
             ApiKey::SaslHandshake => {
                 let response = self.session()?.handshake(version, call.request()?);
                 now(call.reply::<SaslHandshakeRequest>(&response))
@@ -185,6 +191,9 @@ impl Dispatcher {
                 match key {
                     ApiKey::Produce => self.produce(call, &caller).await,
                     ApiKey::Fetch => self.fetch(call, caller),
+                    ApiKey::AddPartitionsToTxn | ApiKey::AddOffsetsToTxn | ApiKey::EndTxn => {
+                        self.transact(call, caller)
+                    }
                     _ => handle(self.server.clone(), call, caller, self.opened),
                 }
             }
@@ -257,6 +266,33 @@ impl Dispatcher {
         }))
     }
 
+    /// The calls that depend on what the connection has done before.
+    fn transact(&self, call: Call, caller: Caller) -> Result<Pending, End> {
+        let (all, ends, version) =
+            (self.server.logs.transactions.clone(), self.ends.clone(), call.version);
+        match call.key {
+            ApiKey::AddPartitionsToTxn => call.later(|it| async move {
+                all.add_partitions_to_txn((&caller, &ends), version, it).await
+            }),
+            ApiKey::AddOffsetsToTxn => call.later(|it| async move {
+                all.add_offsets_to_txn((&caller, &ends), version, it).await
+            }),
+            _ => {
+                let mut call = call;
+                let request = call.request()?;
+                Ok(Box::pin(async move {
+                    let response = all.end_txn((&caller, &ends), version, request).await;
+                    let why =
+                        "its EndTxn may be older than the open transaction, and must be sent again";
+                    match LateEnds::must_reconnect(&response) {
+                        true => Err(End::Because(CloseReason::Order, why.into())),
+                        false => Ok(call.reply::<EndTxnRequest>(&response)),
+                    }
+                }))
+            }
+        }
+    }
+
     fn fetch(&self, mut call: Call, caller: Caller) -> Result<Pending, End> {
         let (logs, request, stop) = (self.server.logs.clone(), call.request()?, self.stopped());
         call.frame.memory = None;
@@ -270,14 +306,18 @@ impl Dispatcher {
 }
 
 /// A version that is too new is answered in the layout of version 0, so that the client can choose another.
-fn api_versions(mut call: Call) -> Result<Reply, End> {
+fn api_versions(mut call: Call, has_transactions: bool) -> Result<Reply, End> {
     let mut error_code = ErrorCode::NONE;
     if call.key.versions().contains(&call.version) {
         call.request::<ApiVersionsRequest>()?;
     } else {
         (call.version, error_code) = (0, ErrorCode::UNSUPPORTED_VERSION);
     }
-    Ok(call.reply::<ApiVersionsRequest>(&versions::answer(call.version, error_code)))
+    Ok(call.reply::<ApiVersionsRequest>(&versions::answer(
+        call.version,
+        error_code,
+        has_transactions,
+    )))
 }
 
 /// Calls the handler of a request: one that may redirect its client, one that is audited, or any other.
@@ -301,7 +341,8 @@ macro_rules! handlers {
                 audit::around(&server.logs.cluster, &caller, it, change).await
             }),)*
             $(ApiKey::$key => call.later(|it| async move { $handler(&server.$($context).+, &caller, version, it).await }),)*
-            ApiKey::ApiVersions | ApiKey::SaslHandshake | ApiKey::SaslAuthenticate | ApiKey::Produce | ApiKey::Fetch => {
+            ApiKey::ApiVersions | ApiKey::SaslHandshake | ApiKey::SaslAuthenticate | ApiKey::Produce | ApiKey::Fetch
+            | ApiKey::AddPartitionsToTxn | ApiKey::AddOffsetsToTxn | ApiKey::EndTxn => {
                 unreachable!("dispatch serves these")
             }
         }
@@ -323,7 +364,7 @@ fn handle(
             Metadata => admin::metadata, logs.cluster;
             DescribeCluster => admin::describe_cluster, logs.cluster;
             FindCoordinator => Groups::find_coordinator, coordinators;
-            InitProducerId => Logs::init_producer_id, logs;
+            InitProducerId => Transactions::init_producer_id, logs.transactions;
         }
         changes {
             DeleteRecords => Logs::delete_records, logs;
@@ -348,6 +389,10 @@ fn handle(
         Heartbeat => Groups::heartbeat, coordinators;
         LeaveGroup => Groups::leave_group, coordinators;
         OffsetCommit => Groups::offset_commit, coordinators;
+        TxnOffsetCommit => Groups::txn_offset_commit, coordinators;
+        DescribeProducers => Logs::describe_producers, logs;
+        DescribeTransactions => Transactions::describe_transactions, logs.transactions;
+        ListTransactions => Transactions::list_transactions, logs.transactions;
         OffsetFetch => Groups::offset_fetch, coordinators;
         ListGroups => Groups::list_groups, coordinators;
         DescribeGroups => Groups::describe_groups, coordinators;

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use prost::{Message, Oneof};
 
 use super::rows::{Membership, Offset, PartitionId};
+use crate::participant::{End, Ticket};
 
 /// A command.
 #[derive(Clone, PartialEq, Message)]
@@ -14,7 +15,7 @@ pub struct Command {
     /// Empty for [`Change::Barrier`] and [`Change::Expire`].
     #[prost(string, tag = "1")]
     pub group: String,
-    #[prost(oneof = "Change", tags = "2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "Change", tags = "2, 3, 4, 5, 6, 7, 8")]
     pub change: Option<Change>,
 }
 
@@ -37,6 +38,9 @@ pub enum Change {
     /// Removes those of the offsets that are still expired.
     #[prost(message, tag = "7")]
     Expire(OffsetKeys),
+    /// From cluster version 16 on.
+    #[prost(message, tag = "8")]
+    End(End),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -49,6 +53,9 @@ pub struct Commit {
     /// Skips partitions that have no offset yet.
     #[prost(bool, tag = "3")]
     pub is_disk_full: bool,
+    /// With it, the offsets wait for the end of that transaction. From cluster version 16 on.
+    #[prost(message, optional, tag = "4")]
+    pub ticket: Option<Ticket>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -59,6 +66,9 @@ pub struct Committed {
     /// Positions in [`Commit::offsets`] that were skipped, in rising order.
     #[prost(uint32, repeated, tag = "2")]
     pub skipped: Vec<u32>,
+    /// Kafka's code, if it was rejected for its transaction.
+    #[prost(int32, tag = "3")]
+    pub error: i32,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -97,7 +107,7 @@ pub struct Query {
     /// [`Page::last`] of the page before.
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub after: Option<Bytes>,
-    #[prost(oneof = "Question", tags = "3, 4, 5, 6")]
+    #[prost(oneof = "Question", tags = "3, 4, 5, 6, 7")]
     pub question: Option<Question>,
 }
 
@@ -116,6 +126,9 @@ pub enum Question {
     /// Fills [`Page::surveyed`] with the offsets of all groups, judged at this time in milliseconds.
     #[prost(uint64, tag = "6")]
     Survey(u64),
+    /// Fills [`Page::transactions`].
+    #[prost(message, tag = "7")]
+    Transactions(()),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -129,6 +142,23 @@ pub struct Page {
     pub offsets: Vec<PartitionOffset>,
     #[prost(message, repeated, tag = "4")]
     pub surveyed: Vec<Surveyed>,
+    /// Beside offsets: the group's partitions that an open transaction has an offset for.
+    #[prost(message, repeated, tag = "5")]
+    pub unstable: Vec<PartitionId>,
+    #[prost(message, repeated, tag = "6")]
+    pub transactions: Vec<OpenTransaction>,
+}
+
+/// A transaction with offsets in this partition of the internal topic.
+#[derive(Clone, PartialEq, Message)]
+pub struct OpenTransaction {
+    #[prost(message, required, tag = "1")]
+    pub ticket: Ticket,
+    /// The log's time of its first commit.
+    #[prost(uint64, tag = "2")]
+    pub since_ms: u64,
+    #[prost(string, repeated, tag = "3")]
+    pub groups: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]

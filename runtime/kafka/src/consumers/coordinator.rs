@@ -29,7 +29,7 @@ pub struct Coordinator {
     pub term: Term,
     pub lags: watch::Sender<Measurements>,
     /// Its proposals count only in this node's term.
-    partition: GroupHandle,
+    pub partition: GroupHandle,
     /// `None` once it is closed.
     table: Mutex<Option<Table>>,
     has_writes: Notify,

@@ -192,6 +192,18 @@ impl Group {
         Ok(())
     }
 
+    /// The same for a producer, which may not know its consumer. Source: KIP-447.
+    pub fn admit_transaction(
+        &mut self,
+        who: Identity<'_>,
+        generation: i32,
+    ) -> Result<(), ErrorCode> {
+        match generation < 0 && who.member_id.is_empty() && who.instance_id.is_none() {
+            true => Ok(()),
+            false => self.current_member(who, generation).map(drop),
+        }
+    }
+
     /// Removes members with one rebalance for all, and returns a code for each. An instance id alone names a static member.
     pub fn leave(&mut self, leaving: &[Identity<'_>], step: &mut Step) -> Vec<ErrorCode> {
         let before = self.members.len();

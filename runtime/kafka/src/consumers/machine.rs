@@ -4,9 +4,11 @@
 //! reads a page of rows at most.
 //! Not here: joins, heartbeats and timers (`group`), the layout of rows (`rows`).
 
+pub mod pending;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Included};
 
 use bytes::Bytes;
@@ -39,10 +41,11 @@ impl StateMachine for GroupsMachine {
         match change.ok_or_else(|| undecodable("an unknown command"))? {
             Change::Barrier(()) => {}
             Change::Store(membership) => store(state, &group, &membership, now_ms)?,
-            Change::Commit(offsets) => return commit(state, &group, offsets, now_ms),
+            Change::Commit(offsets) => return commit(state, &group, offsets, context),
             Change::DeleteOffsets(list) => delete_offsets(state, &group, &list.partitions)?,
             Change::DeleteGroup(how) => delete_group(state, &group, how.unless_offsets)?,
             Change::Expire(list) => expire(state, &list.keys, now_ms)?,
+            Change::End(end) => pending::end(state, &end, now_ms)?,
         }
         Ok(Response::Accepted(Bytes::new()))
     }
@@ -51,8 +54,15 @@ impl StateMachine for GroupsMachine {
         let Query { group, after, question } = decode(query)?;
         let page = match question.ok_or_else(|| undecodable("an unknown query"))? {
             Question::Groups(()) => groups(state, after)?,
-            Question::AllOffsets(()) => all_offsets(state, &group, after)?,
-            Question::Offsets(list) => offsets(state, &group, &list.partitions)?,
+            Question::AllOffsets(()) => Page {
+                unstable: pending::unstable(state, &group)?,
+                ..all_offsets(state, &group, after)?
+            },
+            Question::Offsets(list) => Page {
+                unstable: pending::unstable(state, &group)?,
+                ..offsets(state, &group, &list.partitions)?
+            },
+            Question::Transactions(()) => pending::open(state, after)?,
             Question::Survey(now_ms) => survey(state, after, now_ms)?,
         };
         Ok(page.encode_to_vec().into())
@@ -80,24 +90,39 @@ fn commit(
     state: &mut dyn State,
     group: &str,
     commit: Commit,
-    now_ms: u64,
+    context: &ApplyContext,
 ) -> Result<Response, ApplyError> {
     let Head { incarnation, generation, has_members, .. } = head_or_new(state, group)?;
     // A higher generation is valid: one is stored only when its assignments are known.
-    let is_old = if commit.generation < 0 { has_members } else { commit.generation < generation };
+    let is_old = match commit.generation {
+        // A producer need not know its consumer's generation.
+        ..0 => has_members && commit.ticket.is_none(),
+        own => own < generation,
+    };
     let is_fenced = is_old && !Mutation::GenerationIgnored.is_on();
-    let mut answer = Committed { is_fenced, skipped: Vec::new() };
+    let mut answer = Committed { is_fenced, ..Committed::default() };
     if is_fenced {
         return Ok(Response::Rejected(answer.encode_to_vec().into()));
     }
+    if let Some(ticket) = commit.ticket {
+        let Some(code) = pending::add(state, group, ticket, commit.offsets, context)? else {
+            return Ok(Response::Accepted(Bytes::new()));
+        };
+        return Ok(Response::Rejected(
+            Committed { error: code.0.into(), ..answer }.encode_to_vec().into(),
+        ));
+    }
+    let mut written = BTreeSet::new();
     for (position, PartitionOffset { partition, offset }) in (0..).zip(commit.offsets) {
         let key = OffsetKey { group, incarnation, partition }.encode();
         if commit.is_disk_full && state.get(&key)?.is_none() {
             answer.skipped.push(position);
         } else {
-            put(state, &key, &Offset { committed_ms: now_ms, ..offset })?;
+            put(state, &key, &Offset { committed_ms: context.time_ms, ..offset })?;
+            written.insert(partition);
         }
     }
+    pending::drop_where(state, group, |it| written.contains(&it.partition))?;
     Ok(Response::Accepted(answer.encode_to_vec().into()))
 }
 
@@ -110,7 +135,8 @@ fn delete_offsets(
     for &partition in partitions {
         state.delete(&OffsetKey { group, incarnation, partition }.encode())?;
     }
-    Ok(())
+    let partitions = BTreeSet::from_iter(partitions);
+    pending::drop_where(state, group, |it| partitions.contains(&it.partition))
 }
 
 /// Offsets beyond the first page belong to no incarnation afterwards, and the sweep removes them.
@@ -120,12 +146,13 @@ fn delete_group(
     unless_offsets: bool,
 ) -> Result<(), ApplyError> {
     let offsets = offset_rows(state, group, None)?.rows;
-    if unless_offsets && !offsets.is_empty() {
+    if unless_offsets && !(offsets.is_empty() && pending::unstable(state, group)?.is_empty()) {
         return Err(ApplyError::reject(format_args!("group {group:?} has offsets")));
     }
     for (key, _) in offsets {
         state.delete(&key)?;
     }
+    pending::drop_where(state, group, |_| true)?;
     state.delete(&group_key(HEAD, group))?;
     Ok(state.delete(&group_key(MEMBERSHIP, group))?)
 }

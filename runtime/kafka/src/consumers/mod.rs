@@ -22,6 +22,8 @@ mod sweep;
 mod table;
 #[cfg(test)]
 mod tests;
+mod transactions;
 
 pub use self::coordinators::Coordinators;
 pub use self::machine::GroupsMachine;
+pub use self::transactions::{end_command, open_transactions, participant_of};

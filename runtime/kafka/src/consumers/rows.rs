@@ -6,6 +6,7 @@
 //! | `m`, group id | [`Membership`]; absent if the group never had members |
 //! | `n` | the last incarnation that was given out, 8 bytes |
 //! | `o`, length of the group id (2), group id, incarnation (8), topic id (16), partition (4) | [`Offset`] |
+//! | `c`, `e`, `p` and `w` | [offsets within transactions](super::machine::pending) |
 //!
 //! Numbers are big-endian, and values are prost messages.
 //! Not here: the commands that change rows (`commands`, `machine`).
@@ -14,6 +15,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::limits::OFFSET_RETENTION_MS;
+pub use crate::participant::PartitionId;
 
 pub const HEAD: u8 = b'g';
 pub const MEMBERSHIP: u8 = b'm';
@@ -98,17 +100,6 @@ pub struct Offset {
     pub retention_ms: Option<u64>,
 }
 
-/// A partition of a user's topic.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
-pub struct PartitionId {
-    #[prost(fixed64, tag = "1")]
-    topic_high: u64,
-    #[prost(fixed64, tag = "2")]
-    topic_low: u64,
-    #[prost(uint32, tag = "3")]
-    pub index: u32,
-}
-
 /// The parts of an offset's key.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct OffsetKey<'a> {
@@ -125,16 +116,6 @@ impl Offset {
             None => self.committed_ms.max(head.emptied_ms).saturating_add(OFFSET_RETENTION_MS),
         };
         !head.has_members && end_ms <= now_ms
-    }
-}
-
-impl PartitionId {
-    pub fn new(topic: u128, index: u32) -> Self {
-        Self { topic_high: (topic >> 64) as u64, topic_low: topic as u64, index }
-    }
-
-    pub fn topic(self) -> u128 {
-        u128::from(self.topic_high) << 64 | u128::from(self.topic_low)
     }
 }
 

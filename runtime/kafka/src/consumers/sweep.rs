@@ -15,6 +15,7 @@ use super::group::Group;
 use super::limits::{OFFSET_RETENTION_MS, PAGE_ROWS_MAX};
 use super::rows::OffsetKey;
 use super::table::Table;
+use super::transactions::open_transactions;
 use crate::cluster::Cluster;
 
 /// Between two sweeps, as in Kafka.
@@ -45,7 +46,10 @@ pub async fn sweep(coordinator: &Coordinator, cluster: &Cluster) -> Result<(), F
     let now_ms = cluster.expiry_ms();
     // Topics come back one by one, and consumers later still.
     let is_just_restored = has_just_jumped(coordinator.term, now_ms);
-    let (mut with_offsets, mut after) = (BTreeSet::new(), None);
+    // Before the others: its end makes a transaction's offsets such ones.
+    let open = open_transactions(&coordinator.partition).await?;
+    let (mut with_offsets, mut after) =
+        (BTreeSet::from_iter(open.into_iter().flat_map(|it| it.groups)), None);
     loop {
         let page = coordinator.read_stale(Question::Survey(now_ms).of("", after)).await?;
         let keys: Vec<_> =

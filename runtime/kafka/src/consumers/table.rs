@@ -157,7 +157,7 @@ impl Table {
         &mut self,
         id: &str,
         (who, generation): (Identity<'_>, i32),
-        command: Bytes,
+        (command, is_in_transaction): (Bytes, bool),
         is_disk_full: bool,
         now: Instant,
     ) -> Result<Receiver<Response>, ErrorCode> {
@@ -166,7 +166,10 @@ impl Table {
             self.create(id, is_disk_full)?;
         }
         let entry = self.groups.get_mut(id).ok_or(ErrorCode::ILLEGAL_GENERATION)?;
-        entry.group.admit_commit(who, generation, now)?;
+        match is_in_transaction {
+            true => entry.group.admit_transaction(who, generation)?,
+            false => entry.group.admit_commit(who, generation, now)?,
+        }
         (entry.is_stored, entry.is_used) = (true, true);
         self.write(command)
     }

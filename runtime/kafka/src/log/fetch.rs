@@ -12,12 +12,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use polyraft::{Leadership, NodeId, ReadError, Topic};
+use polyraft_service::mutation::Mutation;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
 use super::hints::Hints;
 use super::read_ahead::{self, ReadAhead, Wanted};
-use super::{Logs, Replica, all_of, code_of_read, known_in, topic};
+use super::{Logs, READ_COMMITTED, Replica, all_of, code_of_read, known_in, topic};
 use crate::cluster::{Cluster, TopicKey};
 use crate::metrics::METERS;
 use crate::partition::{
@@ -63,6 +64,7 @@ struct Unread {
     known: Answer,
     /// See [`Answer::is_end`].
     skips_lost: bool,
+    is_for_committed: bool,
 }
 
 /// A response, and the memory that it holds.
@@ -93,7 +95,8 @@ impl Logs {
             Instant::now() + Duration::from_millis(request.max_wait_ms.max(0) as u64).min(WAIT_MAX);
         let may_wait =
             request.max_wait_ms > 0 && request.min_bytes > 0 && !request.topics.is_empty();
-        let waiter = may_wait.then(|| Waiter::new(request.min_bytes));
+        let waiter = may_wait
+            .then(|| Waiter::new(request.min_bytes, request.isolation_level == READ_COMMITTED));
         let mut fetched = self.gather((caller, ahead), version, &request, waiter.as_ref()).await;
         if let Some(waiter) =
             waiter.filter(|_| !fetched.is_urgent && fetched.bytes < request.min_bytes as usize)
@@ -247,12 +250,13 @@ impl Logs {
 }
 
 fn blank(partition_index: i32, isolation_level: i8) -> PartitionData {
-    let aborted_transactions = (isolation_level == 1).then(Vec::new);
+    let aborted_transactions = (isolation_level == READ_COMMITTED).then(Vec::new);
     PartitionData { partition_index, aborted_transactions, ..Default::default() }
 }
 
-fn set_bounds(answer: &mut PartitionData, Answer { start, end, .. }: Answer) {
-    (answer.log_start_offset, answer.high_watermark, answer.last_stable_offset) = (start, end, end);
+fn set_bounds(answer: &mut PartitionData, known: Answer) {
+    (answer.log_start_offset, answer.high_watermark) = (known.start, known.end);
+    answer.last_stable_offset = known.stable();
 }
 
 fn fail(answer: &mut PartitionData, error: ErrorCode) {
@@ -275,7 +279,9 @@ fn look_up(
     // A client knows that it has read everything only if the end is its own position, which may be a lost offset.
     set_bounds(answer, Answer { end: if is_end { offset } else { known.end }, ..known });
     let bytes_max = (asked.partition_max_bytes.max(0) as usize).min(PARTITION_BYTES_MAX);
-    let has_more = !is_end && answer.preferred_read_replica == -1;
+    let is_for_committed = answer.aborted_transactions.is_some();
+    let waits = is_for_committed && (known.stable()..known.end).contains(&offset);
+    let has_more = !is_end && !waits && answer.preferred_read_replica == -1;
     has_more.then_some(Unread {
         at,
         partition: replica.partition,
@@ -284,7 +290,25 @@ fn look_up(
         bytes_max,
         known,
         skips_lost,
+        is_for_committed,
     })
+}
+
+/// Those of `records` that are decided, with their aborts. None if compaction or retention has come between: the client asks again.
+async fn committed(
+    partition: &Partition,
+    (place, known): (Place, &Answer),
+    mut records: Records,
+) -> Result<Records, ReadError> {
+    if known.open_from.is_some() && !Mutation::OpenRecordsFetched.is_on() {
+        records.cut_at(known.stable());
+    }
+    if known.aborts_end <= place.segment.base {
+        return Ok(records);
+    }
+    records.aborts =
+        partition.aborts(place, records.headers().into_iter(), known.aborts_end).await?;
+    Ok(if records.aborts.is_confirmed { records } else { Records::default() })
 }
 
 /// For a segment in which a read has met damage.
@@ -300,7 +324,7 @@ fn behind(unread: &[Unread], room: usize) -> Vec<Unread> {
     if unread.len() > read_ahead::PARTITIONS_MAX || unread.iter().map(limit).sum::<usize>() > room {
         return Vec::new();
     }
-    let behind = unread.iter().filter(|it| it.is_behind());
+    let behind = unread.iter().filter(|it| it.is_behind() && !it.meets_transactions());
     behind.map(|it| Unread { bytes_max: limit(it), ..it.clone() }).collect()
 }
 
@@ -308,6 +332,12 @@ impl Unread {
     /// Whether it is before the last batches, whose places the tail has.
     fn is_behind(&self) -> bool {
         self.known.place.is_none() && (self.known.start..self.known.end).contains(&self.offset)
+    }
+
+    /// Whether its reader must be spared some records, or told of their aborts.
+    fn meets_transactions(&self) -> bool {
+        self.is_for_committed
+            && (self.known.open_from.is_some() || self.offset < self.known.aborts_end)
     }
 
     fn wanted(&self, bytes_max: usize) -> Wanted {
@@ -327,6 +357,7 @@ impl Unread {
         at_least_one: bool,
     ) -> Result<(Answer, Records), ErrorCode> {
         if self.is_behind()
+            && !self.meets_transactions()
             && let Some(records) = ahead.take(self.wanted(bytes_max)).await
         {
             return Ok((self.known, records.into()));
@@ -345,7 +376,7 @@ impl Unread {
         bytes_max: usize,
         at_least_one: bool,
     ) -> Result<(Answer, Records), ErrorCode> {
-        let Self { partition, offset, mut known, skips_lost, .. } = self;
+        let Self { partition, offset, mut known, skips_lost, is_for_committed, .. } = self;
         let is_within = |known: &Answer| {
             (known.start..known.end).contains(&offset) || known.is_end(offset, skips_lost)
         };
@@ -363,6 +394,10 @@ impl Unread {
                 .read_for_client(place, offset, bytes_max, at_least_one)
                 .await
             {
+                Ok(records) if is_for_committed => {
+                    let records = committed(&partition, (place, &known), records).await;
+                    Ok((known, records.map_err(code_of_read)?))
+                }
                 Ok(records) => Ok((known, records)),
                 // Clients pass this code to the application. They retry a storage error in silence.
                 Err(ReadError::Damaged { .. }) if is_beyond_repair(&cluster, &partition, place) => {
@@ -425,10 +460,19 @@ impl Fetched {
     ) {
         let answer = &mut self.response.responses[topic].partitions[partition];
         match read {
-            Ok((known, Records { bytes: records, large })) => {
+            Ok((known, Records { bytes: records, large, aborts })) => {
                 set_bounds(answer, known);
+                let mut end = known.end;
+                if let Some(aborted) = &mut answer.aborted_transactions {
+                    aborted.extend(aborts.aborts.iter().map(|it| AbortedTransaction {
+                        producer_id: it.producer_id,
+                        first_offset: it.first_offset,
+                    }));
+                    aborted.sort_by_key(|it| it.first_offset);
+                    end = known.stable();
+                }
                 self.large = self.large.take().or(large);
-                self.is_urgent |= self.large.is_some() || offset_after(&records) != Some(known.end);
+                self.is_urgent |= self.large.is_some() || offset_after(&records) != Some(end);
                 self.bytes += records.len();
                 answer.records = Some(records);
             }

@@ -11,7 +11,9 @@ mod log_dirs;
 mod offsets;
 pub mod order;
 pub mod produce;
+mod producers;
 pub mod read_ahead;
+mod tickets;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +29,10 @@ use self::inflation::Inflation;
 use crate::cluster::{Cluster, TopicKey, leader_epoch};
 use crate::partition::{Answer, Partition, Query, Tail, Tails};
 use crate::protocol::ErrorCode;
+use crate::transactions::Transactions;
 
+/// The isolation level that hides open and aborted transactions.
+const READ_COMMITTED: i8 = 1;
 /// Partitions of one request that are asked at once.
 const ASKED_AT_ONCE: usize = 64;
 /// The shortest and the longest time that a request's `timeout_ms` can mean.
@@ -39,6 +44,7 @@ const HUNG_READ_MAX: Duration = Duration::from_millis(50);
 pub struct Logs {
     pub cluster: Arc<Cluster>,
     pub tails: Arc<Tails>,
+    pub transactions: Transactions,
     inflation: Inflation,
     /// One permit per byte that large fetch responses may hold.
     fetch_memory: Arc<Semaphore>,
@@ -63,7 +69,16 @@ impl Logs {
             .map(|bytes_max| Arc::new(Semaphore::new(memory::part(&cluster.node, 16, bytes_max))));
         let ahead_bytes = memory::part(&cluster.node, 256, read_ahead::MEMORY_BYTES);
         let (ahead_memory, inflation) = (Arc::new(Semaphore::new(ahead_bytes)), Inflation::new());
-        Arc::new(Self { cluster, tails, inflation, fetch_memory, produce_memory, ahead_memory })
+        let transactions = Transactions::new(cluster.clone());
+        Arc::new(Self {
+            cluster,
+            tails,
+            transactions,
+            inflation,
+            fetch_memory,
+            produce_memory,
+            ahead_memory,
+        })
     }
 
     /// Whether offsets jump after a restore or a recovery.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use polyraft::ReadError;
 
-use super::{Logs, Replica, TIMEOUTS, code_of_read, on_each, topic};
+use super::{Logs, READ_COMMITTED, Replica, TIMEOUTS, code_of_read, on_each, topic};
 use crate::cluster::TopicKey;
 use crate::partition::{Answer, Partition, Place, Query, batches};
 use crate::protocol::ErrorCode;
@@ -69,7 +69,9 @@ impl Logs {
                 replicas.push((replica, (self.clone(), asked.timestamp)));
             }
         }
-        let mut found = on_each(replicas, TIMEOUTS.1, |it, (logs, time)| logs.find(it, time)).await;
+        let is_for_committed = request.isolation_level == READ_COMMITTED;
+        let find = move |it, (logs, time): (Arc<Self>, i64)| logs.find(it, time, is_for_committed);
+        let mut found = on_each(replicas, TIMEOUTS.1, find).await;
         let result = |(asked, found): (&ListOffsetsPartition, Result<Found, ErrorCode>)| Found {
             partition_index: asked.partition_index,
             ..found.unwrap_or_else(|error_code| Found { error_code, ..Found::default() })
@@ -83,20 +85,39 @@ impl Logs {
         ListOffsetsResponse { throttle_time_ms: 0, topics: topics.collect() }
     }
 
-    async fn find(self: Arc<Self>, replica: Replica, timestamp: i64) -> Result<Found, ErrorCode> {
+    async fn find(
+        self: Arc<Self>,
+        replica: Replica,
+        timestamp: i64,
+        is_for_committed: bool,
+    ) -> Result<Found, ErrorCode> {
         let query = Query { epoch: Some(-1), ..Query::default() };
-        let Answer { start, end, epoch_after, .. } = replica.ask(query).await?;
+        let known @ Answer { start, end, epoch_after, .. } = replica.ask(query).await?;
+        let hidden_from = known.open_from.filter(|_| is_for_committed).map(|_| known.stable());
+        let shown = |found: Found| {
+            if hidden_from.is_some_and(|from| found.offset >= from) {
+                Found::default()
+            } else {
+                found
+            }
+        };
         let at = |offset, epoch: Option<i32>| Found {
             offset,
             leader_epoch: epoch.unwrap_or(replica.epoch),
             ..Found::default()
         };
         match timestamp {
-            LATEST => Ok(at(end, None)),
+            LATEST => Ok(at(hidden_from.unwrap_or(end), None)),
             LATEST_TIERED | EARLIEST_PENDING_UPLOAD => Ok(Found::default()),
             EARLIEST | EARLIEST_LOCAL => Ok(at(start, epoch_after.filter(|_| start < end))),
-            MAX_TIMESTAMP => self.latest(&replica.partition, start).await.map_err(code_of_read),
-            _ => self.search(&replica.partition, timestamp, start).await.map_err(code_of_read),
+            MAX_TIMESTAMP => {
+                self.latest(&replica.partition, start).await.map(shown).map_err(code_of_read)
+            }
+            _ => self
+                .search(&replica.partition, timestamp, start)
+                .await
+                .map(shown)
+                .map_err(code_of_read),
         }
     }
 

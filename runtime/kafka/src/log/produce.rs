@@ -1,4 +1,4 @@
-//! Produce, and InitProducerId.
+//! Produce.
 //!
 //! ```text
 //! check each batch → wait for room in its partition → submit    then, beside the connection's next requests: the outcomes
@@ -21,11 +21,11 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::hints::Hints;
 use super::order::{OpenBatch, ProduceOrder};
+use super::tickets::{ADDS_PARTITIONS, Tickets};
 use super::{Logs, Replica, code_of_proposal, deadline, known_in, topic};
 use crate::cluster::{Cluster, TopicKey};
 use crate::metrics::METERS;
 use crate::partition::{AppendMode, ConnectionId, IN_FLIGHT_BYTES_MAX, Outcome, Query, Roll, Tail};
-use crate::protocol::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use crate::protocol::produce::*;
 use crate::protocol::{ApiKey, ErrorCode};
 use crate::records::{self, BatchHeader, Invalid, Rules};
@@ -86,9 +86,10 @@ struct Target<'a> {
     settings: TopicSettings,
     rules: Rules,
     terms: Terms,
+    tickets: &'a Tickets,
 }
 
-fn refusal(code: ErrorCode, message: impl Into<String>) -> Invalid {
+pub(super) fn refusal(code: ErrorCode, message: impl Into<String>) -> Invalid {
     Invalid { code, message: message.into(), record: None }
 }
 
@@ -102,7 +103,11 @@ impl Logs {
         mut source: Source<'_>,
     ) -> impl Future<Output = ProduceResponse> + Send + use<> {
         let (registry, is_current) = self.registry_for(caller, &request).await;
-        let refused = refusal_of(&request, version);
+        let refused = self.refusal_of(caller, &request, version);
+        let tickets = match refused {
+            None => self.tickets(caller, version, &request, &registry).await,
+            Some(_) => Tickets::default(),
+        };
         let (acks, deadline) = (request.acks, deadline(request.timeout_ms));
         let terms = Terms { version, acks, began: Instant::now(), deadline };
         let mut checked_bytes = 0;
@@ -111,7 +116,8 @@ impl Logs {
             let may = |name: &str| caller.may(Right::Write, Resource::Topic(name));
             let found = topic(&registry, TopicKey::Name(&name), may);
             let found = refused.clone().map_or(found.map_err(|code| refusal(code, "")), Err);
-            let target = found.map(|it| Target::new(&registry, it, terms, self.cluster.now_ms()));
+            let target = found
+                .map(|it| Target::new(&registry, it, (terms, &tickets), self.cluster.now_ms()));
             let mut partitions = Vec::with_capacity(partition_data.len());
             for PartitionProduceData { index, records } in partition_data {
                 let batch = records.unwrap_or_default();
@@ -146,6 +152,28 @@ impl Logs {
             topics.push((name, partitions));
         }
         response(self.cluster.clone(), topics, version, Hints::new(caller))
+    }
+
+    /// Why all partitions of a request are refused.
+    fn refusal_of(
+        &self,
+        caller: &Caller,
+        request: &ProduceRequest,
+        version: i16,
+    ) -> Option<Invalid> {
+        if version < 3 {
+            return Some(refusal(ErrorCode::UNSUPPORTED_FOR_MESSAGE_FORMAT, ""));
+        }
+        let batches = request.topic_data.iter().flat_map(|it| &it.partition_data);
+        let mut headers = batches.filter_map(|it| BatchHeader::parse(it.records.as_ref()?));
+        if !headers.any(|it| it.is_transactional()) {
+            return None;
+        }
+        let rule = match &request.transactional_id {
+            None => "a transactional batch needs a transactional id".into(),
+            Some(id) => self.transactions.check_may(caller, Right::Write, id).err()?,
+        };
+        Some(refusal(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, rule))
     }
 
     /// This node's copy may be behind the client's, so a quorum confirms that a partition is unknown. Returns false if none has.
@@ -192,12 +220,17 @@ impl Logs {
             return Err(refusal(ErrorCode::NOT_LEADER_OR_FOLLOWER, advice));
         }
         let (header, batch) = self.inflation.check(batch, &target.rules).await?;
+        let ticket = target.tickets.of((target.topic, index), &header, target.terms.version)?;
+        // Such a producer begins each transaction at 0.
+        let begins_at_0 = ticket.is_some() && target.terms.version >= ADDS_PARTITIONS;
+        let may_be_first = may_be_first && !begins_at_0;
         let room = self.room_for(target, &tail, batch.len(), source.is_contended).await?;
         let (roll, handle) = (self.roll(&target.settings, &tail)?, target.handle(group));
         let indexes_blocks = self.cluster.node.cluster_version() >= AppendMode::WITH_BLOCKS;
         let mode = AppendMode { may_be_first, indexes_blocks, skips_lost: self.skips_lost() };
         let submit = |batch: &[u8]| {
-            tail.long_commands.submit(roll.append(batch, mode), &mut |it| open.submit(&handle, it))
+            tail.long_commands
+                .submit(roll.append(batch, mode, ticket), &mut |it| open.submit(&handle, it))
         };
         let is_log_time = target.settings.log_append_time;
         let applied = match is_log_time {
@@ -219,7 +252,7 @@ impl Logs {
             if matches!(applied, Err(ProposeError::Overloaded { .. })) {
                 sleep(OVERLOAD_PAUSE).await;
             }
-            Ok(appended(&applied?, &header, is_log_time, (&tail, epoch), connection))
+            Ok(appended(&applied?, &header, (is_log_time, begins_at_0), (&tail, epoch), connection))
         }))
     }
 
@@ -329,34 +362,15 @@ impl Logs {
             }
         }
     }
-
-    /// A new id each time. A producer that is not transactional raises its epoch by itself.
-    pub async fn init_producer_id(
-        &self,
-        caller: &Caller,
-        _: i16,
-        request: InitProducerIdRequest,
-    ) -> InitProducerIdResponse {
-        let id = if request.transactional_id.is_some() {
-            Err(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
-        } else if !caller.may_write_any_topic() {
-            Err(ErrorCode::CLUSTER_AUTHORIZATION_FAILED)
-        } else if (request.producer_id == -1) != (request.producer_epoch == -1) {
-            Err(ErrorCode::INVALID_REQUEST)
-        } else {
-            self.cluster.producer_id().await.map_err(|_| ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)
-        };
-        match id {
-            Ok(producer_id) => InitProducerIdResponse { producer_id, ..Default::default() },
-            Err(error_code) => {
-                InitProducerIdResponse { error_code, producer_epoch: -1, ..Default::default() }
-            }
-        }
-    }
 }
 
 impl<'a> Target<'a> {
-    fn new(registry: &Registry, topic: &'a Topic, terms: Terms, now_ms: u64) -> Self {
+    fn new(
+        registry: &Registry,
+        topic: &'a Topic,
+        (terms, tickets): (Terms, &'a Tickets),
+        now_ms: u64,
+    ) -> Self {
         let (settings, now) = (TopicSettings::of(registry, topic), now_ms as i64);
         let rules = Rules {
             produce_version: terms.version,
@@ -366,7 +380,7 @@ impl<'a> Target<'a> {
             inflated_bytes_max: 0,
             needs_keys: settings.compaction.is_some(),
         };
-        Self { topic, settings, rules, terms }
+        Self { topic, settings, rules, terms, tickets }
     }
 
     /// Returns when the request may wait for room no longer.
@@ -401,45 +415,26 @@ async fn hang_of(cluster: &Cluster, group: GroupId) -> Outage {
     }
 }
 
-/// Why all partitions of a request are refused.
-fn refusal_of(request: &ProduceRequest, version: i16) -> Option<Invalid> {
-    if version < 3 {
-        return Some(refusal(ErrorCode::UNSUPPORTED_FOR_MESSAGE_FORMAT, ""));
-    }
-    let batches = request.topic_data.iter().flat_map(|it| &it.partition_data);
-    let mut headers = batches.filter_map(|it| BatchHeader::parse(it.records.as_ref()?));
-    let is_transactional =
-        request.transactional_id.is_some() || headers.any(|it| it.is_transactional());
-    let rule = "this server has no transactions: unset transactional.id";
-    is_transactional.then(|| refusal(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, rule))
-}
-
 fn appended(
     applied: &Applied,
     header: &BatchHeader,
-    is_log_time: bool,
+    (is_log_time, begins_at_0): (bool, bool),
     (tail, epoch): (&Tail, i32),
     connection: ConnectionId,
 ) -> Appended {
     let answer: &[u8] = applied.response.body();
     let outcome = Outcome::decode(answer)
         .map_err(|_| refusal(ErrorCode::UNKNOWN_SERVER_ERROR, String::from_utf8_lossy(answer)))?;
-    if outcome.error == i32::from(ErrorCode::UNKNOWN_PRODUCER_ID.0) {
-        tail.first_batches.refused(header, epoch, connection);
-        let advice =
-            "the producer is new here, and its sequence is not 0: send its oldest batch again";
-        // Every client retries this code, in order.
-        return Err(refusal(ErrorCode::NOT_LEADER_OR_FOLLOWER, advice));
-    }
-    if outcome.error == i32::from(ErrorCode::CORRUPT_MESSAGE.0) {
-        return Err(refusal(ErrorCode::CORRUPT_MESSAGE, "a part of the batch was skipped"));
-    }
-    if outcome.error != 0 {
-        let BatchHeader { producer_id, producer_epoch, base_sequence, .. } = header;
-        let rule = format!(
-            "sequence {base_sequence} in epoch {producer_epoch} does not follow the last batch of producer {producer_id}"
-        );
-        return Err(refusal(ErrorCode(outcome.error as i16), rule));
+    match ErrorCode(outcome.error as i16) {
+        ErrorCode::NONE => {}
+        ErrorCode::UNKNOWN_PRODUCER_ID if !begins_at_0 => {
+            tail.first_batches.refused(header, epoch, connection);
+            let advice =
+                "the producer is new here, and its sequence is not 0: send its oldest batch again";
+            // Every client retries this code, in order.
+            return Err(refusal(ErrorCode::NOT_LEADER_OR_FOLLOWER, advice));
+        }
+        code => return Err(rejection(code, header)),
     }
     METERS.produced_bytes.increment(header.bytes as u64);
     METERS.produced_records.increment(header.records as u64);
@@ -449,6 +444,32 @@ fn appended(
         log_start_offset: outcome.start,
         ..Default::default()
     })
+}
+
+/// What the client is told of the state machine's `code`.
+fn rejection(code: ErrorCode, header: &BatchHeader) -> Invalid {
+    let BatchHeader { producer_id, producer_epoch, base_sequence, .. } = header;
+    let out_of_order = format!(
+        "sequence {base_sequence} in epoch {producer_epoch} does not follow the last batch of producer {producer_id}"
+    );
+    match code {
+        ErrorCode::CORRUPT_MESSAGE => refusal(code, "a part of the batch was skipped"),
+        ErrorCode::INVALID_TXN_STATE => {
+            refusal(code, "a producer with an open transaction may send only transactional batches")
+        }
+        // The retry asks the coordinator.
+        ErrorCode::CONCURRENT_TRANSACTIONS => refusal(
+            ErrorCode::NOT_ENOUGH_REPLICAS,
+            "the batch is of another transaction than the partition's",
+        ),
+        ErrorCode::THROTTLING_QUOTA_EXCEEDED => {
+            refusal(ErrorCode::NOT_ENOUGH_REPLICAS, "the partition has 4,096 open transactions")
+        }
+        ErrorCode::UNKNOWN_PRODUCER_ID => {
+            refusal(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, out_of_order)
+        }
+        code => refusal(code, out_of_order),
+    }
 }
 
 async fn response(

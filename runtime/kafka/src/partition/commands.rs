@@ -11,6 +11,8 @@
 //! | 17 | [`Checkpoint`] |
 //! | 18 | [`Close`] |
 //! | 19 | a [`Part`]: its number in a byte, 1 for the last or else 0, and its piece of a long command |
+//! | 20 | the length of a [`Ticket`] as a varint, that, and an append. From cluster version 16 on, as is the next |
+//! | 21 | [`End`] |
 //!
 //! Settings travel in the command, because replicas read the registry at different times.
 
@@ -21,11 +23,14 @@ use prost::Message;
 use super::cleaning::{CHECKPOINT, CLEAN, CLOSE, Checkpoint, Clean, Close};
 use super::long_commands::{PART, Part};
 use super::rows::{self, Segment};
+use crate::participant::{End, Ticket};
 use crate::records::BatchHeader;
 use crate::topic_settings::TopicSettings;
 
 const APPEND: u8 = 1;
 const TRIM: u8 = 2;
+const WITH_TICKET: u8 = 20;
+const END: u8 = 21;
 /// Bits that are added to [`APPEND`].
 const MAY_BE_FIRST: u8 = 2;
 const INDEXES_BLOCKS: u8 = 4;
@@ -44,6 +49,7 @@ pub enum Command<'a> {
     Checkpoint(Checkpoint),
     Close(Close),
     Part(Part<'a>),
+    End(End),
 }
 
 pub struct Append<'a> {
@@ -51,6 +57,7 @@ pub struct Append<'a> {
     pub header: BatchHeader,
     pub batch: &'a [u8],
     pub mode: AppendMode,
+    pub ticket: Option<Ticket>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -139,8 +146,11 @@ impl Roll {
     }
 
     /// The command that appends a checked batch.
-    pub fn append(self, batch: &[u8], mode: AppendMode) -> Bytes {
-        let mut command = Vec::with_capacity(17 + batch.len());
+    pub fn append(self, batch: &[u8], mode: AppendMode, ticket: Option<&Ticket>) -> Bytes {
+        let ticket =
+            ticket.map(|it| [vec![WITH_TICKET], it.encode_length_delimited_to_vec()].concat());
+        let mut command = ticket.unwrap_or_default();
+        command.reserve_exact(17 + batch.len());
         command.put_u8(mode.encode());
         command.put_u64(self.bytes);
         command.put_u64(self.ms);
@@ -184,6 +194,11 @@ impl Trim {
     }
 }
 
+/// The command that ends a transaction in a partition.
+pub fn end_command(end: &End) -> Bytes {
+    [&[END], &end.encode_to_vec()[..]].concat().into()
+}
+
 impl<'a> Command<'a> {
     pub fn decode(command: &'a [u8]) -> Result<Self, ApplyError> {
         let unknown = || ApplyError::Decode { what: "a command for a partition".into() };
@@ -195,6 +210,15 @@ impl<'a> Command<'a> {
             }
             (&CHECKPOINT, rest) => rows::decode(rest).map(Self::Checkpoint),
             (&CLOSE, rest) => rows::decode(rest).map(Self::Close),
+            (&END, rest) => rows::decode(rest).map(Self::End),
+            (&WITH_TICKET, mut rest) => {
+                let ticket =
+                    Some(Ticket::decode_length_delimited(&mut rest).map_err(|_| unknown())?);
+                match Self::decode(rest)? {
+                    Self::Append(append) => Ok(Self::Append(Append { ticket, ..append })),
+                    _ => Err(unknown()),
+                }
+            }
             (&PART, &[number, is_last @ 0..=1, ref piece @ ..]) => {
                 Ok(Self::Part(Part { number, is_last: is_last == 1, piece }))
             }
@@ -204,7 +228,7 @@ impl<'a> Command<'a> {
                 let header = BatchHeader::parse(rest)
                     .filter(|it| it.bytes == rest.len() && it.last_offset_delta >= 0);
                 let header = header.ok_or_else(unknown)?;
-                Ok(Self::Append(Append { roll, header, batch: rest, mode }))
+                Ok(Self::Append(Append { roll, header, batch: rest, mode, ticket: None }))
             }
             _ => Err(unknown()),
         }

@@ -6,6 +6,10 @@ use prost::Message;
 use super::cleaning::Closed;
 use super::rows::{EPOCHS, EpochRow, Head, INDEX, IndexRow, Segment};
 
+/// The first bytes of other queries, with which no [`Query`] begins.
+pub const ABORTS_QUERY: u8 = 0;
+pub const PRODUCERS_QUERY: u8 = 1;
+
 /// The empty query asks only for the log's start and end.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct Query {
@@ -50,9 +54,20 @@ pub struct Answer {
     pub lost_until: i64,
     #[prost(int64, optional, tag = "9")]
     pub records: Option<i64>,
+    /// The first offset of the oldest open transaction.
+    #[prost(int64, optional, tag = "10")]
+    pub open_from: Option<i64>,
+    /// No record from here on is aborted so far.
+    #[prost(int64, tag = "11")]
+    pub aborts_end: i64,
 }
 
 impl Answer {
+    /// The last stable offset: every transaction before it is decided.
+    pub fn stable(&self) -> i64 {
+        self.open_from.map_or(self.end, |from| from.max(self.start))
+    }
+
     /// Whether a consumer at `offset` has read everything. If offsets jump, one that has read lost records has too.
     pub fn is_end(&self, offset: i64, skips_lost: bool) -> bool {
         offset == self.end || skips_lost && (self.end..=self.lost_until).contains(&offset)
@@ -78,8 +93,8 @@ pub struct Index<'a> {
 }
 
 impl Index<'_> {
-    pub fn answer(&self, query: Query) -> Result<Answer, ApplyError> {
-        let mut answer = Answer { start: self.head.start, end: self.head.end, ..Answer::default() };
+    /// Completes an `answer` that has the log's bounds.
+    pub fn answer(&self, mut answer: Answer, query: Query) -> Result<Answer, ApplyError> {
         if let Some(offset) = query.offset {
             answer.place = self.place(offset.max(self.head.start), query.timestamp)?;
         }
@@ -104,7 +119,7 @@ impl Index<'_> {
         Ok(answer)
     }
 
-    fn segments_from(&self, offset: i64) -> impl Iterator<Item = &Segment> {
+    pub fn segments_from(&self, offset: i64) -> impl Iterator<Item = &Segment> {
         self.closed.from(offset).chain(self.head.active.iter().filter(move |it| it.end > offset))
     }
 

@@ -45,6 +45,10 @@ impl LargeBatch {
         Ok(Some(batch))
     }
 
+    pub fn header(&self) -> Option<BatchHeader> {
+        BatchHeader::parse(&self.header)
+    }
+
     /// As long as the batch.
     pub fn placeholder(&self) -> Bytes {
         PLACEHOLDER.slice(..self.bytes)

@@ -6,6 +6,7 @@
 
 mod clean;
 mod parts;
+mod transactions;
 
 use std::sync::Arc;
 
@@ -14,17 +15,20 @@ use polyraft::limits::STATE_FILE_BLOCK_BYTES;
 use polyraft::{ApplyContext, ApplyError, Response, State, StateMachine};
 use prost::Message;
 
+use super::aborts::AbortsQuery;
 use super::cleaning::Closed;
 use super::commands::{Append, AppendMode, Command, Outcome, Roll, Trim};
-use super::index::{Answer, Index};
+use super::index::{ABORTS_QUERY, Index, PRODUCERS_QUERY};
 use super::producers::{self, Arrival, Verdict};
 use super::rows::{
-    self, CLEANED, EPOCHS, EpochRow, HEAD, Head, INDEX, INDEX_INTERVAL_BYTES, IndexRow, SEGMENTS,
-    Segment,
+    self, CLEANED, EPOCHS, EpochRow, HEAD, Head, INDEX, INDEX_INTERVAL_BYTES, IndexRow, OPEN,
+    SEGMENTS, Segment,
 };
 use super::tail::{Summary, Tail};
+use super::transactions::OpenTransactions;
 use crate::cluster::leader_epoch;
 use crate::protocol::ErrorCode;
+use crate::records::BatchHeader;
 
 /// With this many segments the last one grows on. The runtime allows 16,384 files.
 const SEGMENTS_MAX: usize = 16_000;
@@ -40,12 +44,21 @@ pub struct PartitionMachine {
     /// Offsets below this may have been given to records that are lost. It is the index at which the group went on: that is
     /// the time in microseconds, and a partition takes fewer records than that.
     lost_until: i64,
+    /// The first offset of the oldest open transaction.
+    open_from: Option<i64>,
     tail: Arc<Tail>,
 }
 
 impl PartitionMachine {
     pub fn new(tail: Arc<Tail>) -> Self {
-        Self { head: Head::default(), closed: Arc::default(), bytes: 0, lost_until: 0, tail }
+        Self {
+            head: Head::default(),
+            closed: Arc::default(),
+            bytes: 0,
+            lost_until: 0,
+            open_from: None,
+            tail,
+        }
     }
 
     fn summary(&self) -> Summary {
@@ -54,6 +67,8 @@ impl PartitionMachine {
             start: self.head.start,
             end: self.head.end,
             lost_until: self.lost_until,
+            open_from: self.open_from,
+            aborts_end: self.head.aborts_end,
             bytes: self.bytes,
             oldest,
             active: self.head.active,
@@ -100,6 +115,7 @@ impl PartitionMachine {
             Command::Checkpoint(checkpoint) => self.checkpoint(state, checkpoint, at.time_ms),
             Command::Close(close) => self.close(state, close),
             Command::Part(part) => self.join(state, at, part),
+            Command::End(end) => self.end(state, at, end),
         }
     }
 
@@ -107,21 +123,42 @@ impl PartitionMachine {
         &mut self,
         state: &mut dyn State,
         at: &ApplyContext,
-        Append { roll, header, batch, mode }: Append<'_>,
+        Append { roll, header, batch, mode, ticket }: Append<'_>,
     ) -> Result<Outcome, ApplyError> {
-        let accepted =
-            |start, base_offset, timestamp| Outcome { error: 0, start, base_offset, timestamp };
         let lost_until = if mode.skips_lost { self.lost_until } else { 0 };
-        let base = self.head.end.max(lost_until);
-        let arrival = Arrival { may_be_first: mode.may_be_first, lost_until, now_ms: at.time_ms };
-        let mut next = Head { end: base, ..self.head };
+        let arrival = Arrival {
+            may_be_first: mode.may_be_first,
+            lost_until,
+            now_ms: at.time_ms,
+            number: ticket.as_ref().map(|it| it.number),
+            objection: self.objection(&header, ticket.as_ref()),
+            tail: &self.tail,
+        };
+        let mut next = Head { end: self.head.end.max(lost_until), ..self.head };
         match producers::admit(state, &mut next, &header, arrival)? {
             Verdict::Append => self.head = next,
-            Verdict::Duplicate(it) => {
-                return Ok(accepted(self.head.start, it.base_offset, it.timestamp));
-            }
+            Verdict::Duplicate(it) => return Ok(self.accepted(it.base_offset, it.timestamp)),
             Verdict::Refuse(error) => return Ok(refusal(error)),
         }
+        if let Some(ticket) = ticket {
+            self.open_unless_open(state, ticket, at.time_ms)?;
+        }
+        self.write(state, at, (roll, mode), (&header, batch))
+    }
+
+    fn accepted(&self, base_offset: i64, timestamp: i64) -> Outcome {
+        Outcome { error: 0, start: self.head.start, base_offset, timestamp }
+    }
+
+    /// Writes a batch at the log's end.
+    fn write(
+        &mut self,
+        state: &mut dyn State,
+        at: &ApplyContext,
+        (roll, mode): (Roll, AppendMode),
+        (header, batch): (&BatchHeader, &[u8]),
+    ) -> Result<Outcome, ApplyError> {
+        let base = self.head.end;
         let epoch = leader_epoch(self.tail.topic, at.term);
         debug_assert!(epoch >= self.head.epoch, "the leader epoch falls to {epoch}");
         if std::mem::replace(&mut self.head.epoch, epoch) != epoch {
@@ -152,7 +189,7 @@ impl PartitionMachine {
             self.publish();
         }
         self.tail.appended(self.summary(), base, position);
-        Ok(accepted(self.head.start, base, header.max_timestamp))
+        Ok(self.accepted(base, header.max_timestamp))
     }
 
     /// The active segment, or a new one after it.
@@ -206,6 +243,7 @@ impl PartitionMachine {
         while let Some(oldest) = self.summary().due(&trim).filter(|_| rows < TRIMMED_ROWS_MAX) {
             rows += self.remove(state, &oldest)?;
         }
+        self.remove_outdated_aborts(state, TRIMMED_ROWS_MAX)?;
         let epochs = EPOCHS.first::<EpochRow>(state, 0..i64::MAX, TRIMMED_ROWS_MAX)?;
         for pair in epochs.windows(2).take_while(|pair| pair[1].1.start <= self.head.start) {
             EPOCHS.delete(state, pair[0].0)?;
@@ -256,6 +294,10 @@ impl StateMachine for PartitionMachine {
         self.closed = Arc::new(Closed { segments, cleaned });
         self.bytes =
             self.closed.segments.iter().chain(&self.head.active).map(Segment::live_bytes).sum();
+        let mut open = OpenTransactions::default();
+        OPEN.first(state, 0..i64::MAX, usize::MAX)?.into_iter().for_each(|(_, it)| open.insert(it));
+        self.open_from = open.first_offset();
+        *self.tail.open() = open;
         self.publish();
         Ok(())
     }
@@ -280,8 +322,17 @@ impl StateMachine for PartitionMachine {
 
     fn query(&self, state: &dyn State, query: &[u8]) -> Result<Bytes, ApplyError> {
         let index = Index { state, head: &self.head, closed: &self.closed };
-        let answer = Answer { lost_until: self.lost_until, ..index.answer(rows::decode(query)?)? };
-        Ok(answer.encode_to_vec().into())
+        let summary = self.summary();
+        let answer = match query.split_first() {
+            Some((&ABORTS_QUERY, query)) => {
+                let query: AbortsQuery = rows::decode(query)?;
+                let segment = index.segments_from(query.from).next();
+                query.answer(state, segment, summary.bounds().stable())?.encode_to_vec()
+            }
+            Some((&PRODUCERS_QUERY, _)) => producers::describe(state, &self.tail)?.encode_to_vec(),
+            _ => index.answer(summary.bounds(), rows::decode(query)?)?.encode_to_vec(),
+        };
+        Ok(answer.into())
     }
 
     fn state_bytes(&self) -> Option<u64> {

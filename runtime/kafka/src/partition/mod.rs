@@ -7,6 +7,7 @@
 //! Promise: a read of old data delays no append.
 //! Not here: Kafka's requests (`log`).
 
+mod aborts;
 mod cleaning;
 mod commands;
 mod first_batches;
@@ -19,19 +20,24 @@ mod rows;
 mod tail;
 #[cfg(test)]
 mod tests;
+mod transactions;
 
 use bytes::Bytes;
 use polyraft::{GroupHandle, ReadError};
 use prost::Message;
 
+pub use self::aborts::Aborts;
+use self::aborts::AbortsQuery;
 pub use self::cleaning::{Checkpoint, Clean, Close, Closed};
-pub use self::commands::{AppendMode, Outcome, Roll, Trim};
+pub use self::commands::{AppendMode, Outcome, Roll, Trim, end_command};
 pub use self::first_batches::ConnectionId;
+use self::index::{ABORTS_QUERY, PRODUCERS_QUERY};
 pub use self::index::{Answer, Place, Query};
 pub use self::large_batch::LargeBatch;
 #[cfg(feature = "simulation")]
 pub use self::long_commands::LongCommands;
 pub use self::machine::PartitionMachine;
+pub use self::producers::Producers;
 use self::rows::INDEX_INTERVAL_BYTES;
 pub use self::rows::Segment;
 pub use self::tail::{IN_FLIGHT_BYTES_MAX, Summary, Tail, Tails, Waiter};
@@ -46,6 +52,8 @@ pub struct Records {
     /// Whole batches, or the placeholder of `large`.
     pub bytes: Bytes,
     pub large: Option<LargeBatch>,
+    /// For `read_committed`.
+    pub aborts: Aborts,
 }
 
 /// The result of a read that has a limit in bytes.
@@ -57,7 +65,32 @@ enum Found {
 
 impl From<Bytes> for Records {
     fn from(bytes: Bytes) -> Self {
-        Self { bytes, large: None }
+        Self { bytes, ..Self::default() }
+    }
+}
+
+impl Records {
+    /// Drops the batches from `offset` on.
+    pub fn cut_at(&mut self, offset: i64) {
+        if self
+            .large
+            .as_ref()
+            .and_then(LargeBatch::header)
+            .is_some_and(|it| it.base_offset >= offset)
+        {
+            *self = Self::default();
+        }
+        let first = batches(&self.bytes).find(|(_, it)| it.base_offset >= offset).map(|(at, _)| at);
+        if let Some(at) = first {
+            self.bytes.truncate(at);
+        }
+    }
+
+    pub fn headers(&self) -> Vec<BatchHeader> {
+        match &self.large {
+            Some(large) => Vec::from_iter(large.header()),
+            None => batches(&self.bytes).map(|(_, header)| header).collect(),
+        }
     }
 }
 
@@ -111,8 +144,26 @@ impl Partition {
         self.decode(self.group.read_stale(query.encode_to_vec()).await?)
     }
 
-    fn decode(&self, answer: Bytes) -> Result<Answer, ReadError> {
-        Answer::decode(answer)
+    /// The aborts among the batches with these `headers`, which were read from `place` and are below the last stable offset.
+    pub async fn aborts(
+        &self,
+        place: Place,
+        headers: impl Iterator<Item = BatchHeader>,
+        aborts_end: i64,
+    ) -> Result<Aborts, ReadError> {
+        let query = AbortsQuery::of((place.segment.file(), place.position), headers, aborts_end);
+        let Some(query) = query else { return Ok(Aborts::none()) };
+        self.decode(
+            self.group.read_stale([vec![ABORTS_QUERY], query.encode_to_vec()].concat()).await?,
+        )
+    }
+
+    pub async fn producers(&self) -> Result<Producers, ReadError> {
+        self.decode(self.group.read(vec![PRODUCERS_QUERY]).await?)
+    }
+
+    fn decode<M: Message + Default>(&self, answer: Bytes) -> Result<M, ReadError> {
+        M::decode(answer)
             .map_err(|error| ReadError::Query { group: self.group.id(), what: error.to_string() })
     }
 
@@ -146,10 +197,8 @@ impl Partition {
             }
             Found::Larger(place, bytes) => {
                 let large = Box::pin(LargeBatch::checked(self.clone(), place, bytes)).await?;
-                Ok(Records {
-                    bytes: large.as_ref().map(LargeBatch::placeholder).unwrap_or_default(),
-                    large,
-                })
+                let bytes = large.as_ref().map(LargeBatch::placeholder).unwrap_or_default();
+                Ok(Records { bytes, large, ..Records::default() })
             }
         }
     }

@@ -4,11 +4,15 @@
 //! Not here: when a producer may begin at another sequence than 0 (`first_batches`).
 //! Source: KIP-98, KIP-360.
 
+use std::collections::BTreeMap;
+
 use polyraft::{ApplyError, State};
 use polyraft_service::mutation::Mutation;
 use prost::Message;
 
 use super::rows::{Head, PRODUCERS};
+use super::tail::Tail;
+use crate::participant::End;
 use crate::protocol::ErrorCode;
 use crate::records::BatchHeader;
 
@@ -18,6 +22,8 @@ const BATCHES_KEPT: usize = 5;
 const EXPIRY_MS: u64 = 24 * 60 * 60 * 1_000;
 /// Rows that each new producer examines for their expiry. More than one, so that they go faster than they come.
 const EXAMINED_AT_ONCE: usize = 4;
+/// Producers without an open transaction that tools are shown.
+const DESCRIBED_MAX: usize = 1_000;
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Producer {
@@ -28,6 +34,9 @@ pub struct Producer {
     /// The oldest first.
     #[prost(message, repeated, tag = "3")]
     batches: Vec<Batch>,
+    /// The number of its last transaction that has ended here.
+    #[prost(uint64, tag = "4")]
+    ended: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -42,13 +51,39 @@ pub struct Batch {
     pub timestamp: i64,
 }
 
+/// A producer, for tools.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct Described {
+    #[prost(int64, tag = "1")]
+    pub id: i64,
+    #[prost(int32, tag = "2")]
+    pub epoch: i32,
+    #[prost(sint32, tag = "3")]
+    pub last_sequence: i32,
+    #[prost(sint64, tag = "4")]
+    pub last_timestamp: i64,
+    #[prost(int64, optional, tag = "5")]
+    pub open_from: Option<i64>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Producers {
+    #[prost(message, repeated, tag = "1")]
+    pub producers: Vec<Described>,
+}
+
 /// The circumstances of one batch.
-pub struct Arrival {
+pub struct Arrival<'a> {
     /// Whether it may begin its producer's sequence anywhere.
     pub may_be_first: bool,
     /// A restore or a recovery may have lost batches below this offset.
     pub lost_until: i64,
     pub now_ms: u64,
+    /// Of its transaction.
+    pub number: Option<u64>,
+    /// Refuses it, unless it is a duplicate or of an earlier epoch.
+    pub objection: Option<ErrorCode>,
+    pub tail: &'a Tail,
 }
 
 pub enum Verdict {
@@ -62,7 +97,7 @@ pub fn admit(
     state: &mut dyn State,
     head: &mut Head,
     header: &BatchHeader,
-    Arrival { may_be_first, lost_until, now_ms }: Arrival,
+    Arrival { may_be_first, lost_until, now_ms, number, objection, tail }: Arrival<'_>,
 ) -> Result<Verdict, ApplyError> {
     if header.producer_id < 0 {
         return Ok(Verdict::Append);
@@ -75,9 +110,16 @@ pub fn admit(
         _ if header.base_sequence == 0 || may_be_first => Verdict::Append,
         _ => Verdict::Refuse(ErrorCode::UNKNOWN_PRODUCER_ID),
     };
+    let has_ended = number.zip(known.as_ref()).is_some_and(|(number, it)| number <= it.ended);
+    let is_late = has_ended && !Mutation::NumberUnchecked.is_on();
+    let verdict =
+        match (verdict, is_late.then_some(ErrorCode::CONCURRENT_TRANSACTIONS).or(objection)) {
+            (Verdict::Append, Some(code)) => Verdict::Refuse(code),
+            (verdict, _) => verdict,
+        };
     if matches!(verdict, Verdict::Append) {
         if known.is_none() {
-            expire(state, head, now_ms)?;
+            expire(state, head, (tail, now_ms))?;
         }
         let producer = known.unwrap_or_default().after(header, head.end, now_ms);
         PRODUCERS.put(state, header.producer_id, &producer)?;
@@ -85,12 +127,57 @@ pub fn admit(
     Ok(verdict)
 }
 
-fn expire(state: &mut dyn State, head: &mut Head, now_ms: u64) -> Result<(), ApplyError> {
+/// Those with an open transaction, and the first of the others.
+pub fn describe(state: &dyn State, tail: &Tail) -> Result<Producers, ApplyError> {
+    let mut rows =
+        BTreeMap::from_iter(PRODUCERS.first::<Producer>(state, 0..i64::MAX, DESCRIBED_MAX)?);
+    let open =
+        BTreeMap::from_iter(tail.open().all().map(|it| (it.ticket.producer.id, it.first_offset)));
+    for &id in open.keys() {
+        rows.extend(PRODUCERS.get(state, id)?.map(|row| (id, row)));
+    }
+    let described = |(id, row): (i64, Producer)| {
+        let (last_sequence, last_timestamp) = row.last().unwrap_or((-1, row.seen_ms as i64));
+        Described {
+            id,
+            epoch: row.epoch,
+            last_sequence,
+            last_timestamp,
+            open_from: open.get(&id).copied(),
+        }
+    };
+    Ok(Producers { producers: rows.into_iter().map(described).collect() })
+}
+
+/// Records that a transaction has ended, also if it has written nothing here. False if that is known.
+pub fn end(
+    state: &mut dyn State,
+    head: &mut Head,
+    end: &End,
+    (tail, now_ms): (&Tail, u64),
+) -> Result<bool, ApplyError> {
+    let mut producer = match PRODUCERS.get::<Producer>(state, end.producer.id)? {
+        Some(known) if known.ended >= end.number => return Ok(false),
+        Some(known) => known,
+        None => expire(state, head, (tail, now_ms)).map(|()| Producer::default())?,
+    };
+    if end.producer.epoch > producer.epoch {
+        (producer.epoch, producer.batches) = (end.producer.epoch, Vec::new());
+    }
+    (producer.ended, producer.seen_ms) = (end.number, now_ms);
+    PRODUCERS.put(state, end.producer.id, &producer).map(|()| true)
+}
+
+fn expire(
+    state: &mut dyn State,
+    head: &mut Head,
+    (tail, now_ms): (&Tail, u64),
+) -> Result<(), ApplyError> {
     let rows =
         PRODUCERS.first::<Producer>(state, head.expiry_cursor..i64::MAX, EXAMINED_AT_ONCE)?;
     head.expiry_cursor = rows.get(EXAMINED_AT_ONCE - 1).map_or(0, |(id, _)| id + 1);
     for (id, producer) in rows {
-        if now_ms.saturating_sub(producer.seen_ms) > EXPIRY_MS {
+        if now_ms.saturating_sub(producer.seen_ms) > EXPIRY_MS && tail.open().of(id).is_none() {
             PRODUCERS.delete(state, id)?;
         }
     }
@@ -105,6 +192,11 @@ impl Batch {
 }
 
 impl Producer {
+    /// The last sequence and the timestamp of its last batch.
+    fn last(&self) -> Option<(i32, i64)> {
+        self.batches.last().map(|it| (it.next_sequence().wrapping_sub(1) & i32::MAX, it.timestamp))
+    }
+
     /// Whether this row is older than a restore, and the batch is ahead of it. The producer then counts as new: it cannot send
     /// acknowledged batches again, and a sequence error would stop librdkafka for good.
     fn may_have_lost_predecessor(&self, header: &BatchHeader, lost_until: i64) -> bool {

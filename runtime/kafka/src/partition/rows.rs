@@ -8,6 +8,8 @@
 //! | `i`, base offset of a batch, or the end of the one before a survivor of compaction | [`IndexRow`] |
 //! | `e`, leader epoch | [`EpochRow`] |
 //! | `p`, producer id | [`super::producers::Producer`] |
+//! | `o`, producer id | [`super::transactions::Open`] |
+//! | `a`, producer id, offset of a marker; `b`, that offset | [`super::aborts::Abort`] |
 //! | `t`, the number of a part | [`PartRow`] |
 //!
 //! A segment is a state file, whose id is its base offset until the first compaction. It holds record batches as Kafka's protocol has them.
@@ -31,6 +33,8 @@ pub const SEGMENTS: Table = Table(b's');
 pub const INDEX: Table = Table(b'i');
 pub const EPOCHS: Table = Table(b'e');
 pub const PRODUCERS: Table = Table(b'p');
+pub const OPEN: Table = Table(b'o');
+pub const ABORTS: Table = Table(b'b');
 pub const PARTS: Table = Table(b't');
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -56,6 +60,9 @@ pub struct Head {
     /// The id of the next file, from the first compaction on.
     #[prost(uint64, optional, tag = "7")]
     pub next_file: Option<u64>,
+    /// The offset behind the last marker that has aborted records.
+    #[prost(int64, tag = "8")]
+    pub aborts_end: i64,
 }
 
 /// A file of at least one batch.

@@ -19,6 +19,7 @@ use super::first_batches::FirstBatches;
 use super::index::{Answer, Place};
 use super::long_commands::LongCommands;
 use super::rows::Segment;
+use super::transactions::OpenTransactions;
 
 /// Batches whose places are kept.
 const RECENT_MAX: usize = 32;
@@ -47,6 +48,7 @@ pub struct Tail {
     pub long_commands: Arc<LongCommands>,
     append_time: Mutex<AppendTime>,
     applied: Mutex<Applied>,
+    open: Mutex<OpenTransactions>,
 }
 
 /// The last time that this node has given a batch under `LogAppendTime`.
@@ -63,6 +65,9 @@ pub struct Summary {
     pub end: i64,
     /// See [`Answer::lost_until`].
     pub lost_until: i64,
+    /// See [`Answer::open_from`] and [`Answer::aborts_end`].
+    pub open_from: Option<i64>,
+    pub aborts_end: i64,
     /// Of all segments.
     pub bytes: u64,
     pub oldest: Option<Segment>,
@@ -80,11 +85,15 @@ struct Applied {
     /// The base offsets and positions of the active segment's last batches.
     recent: VecDeque<(i64, u64)>,
     waiters: Vec<Weak<Waiter>>,
+    /// The last stable offset after the last append.
+    stable: i64,
 }
 
 /// A long poll on any number of partitions.
 pub struct Waiter {
     missing_bytes: AtomicI64,
+    /// Whether it reads only up to the last stable offset.
+    is_for_committed: bool,
     enough: Notify,
 }
 
@@ -101,7 +110,7 @@ impl Tails {
     /// The tail for a new state machine. It replaces that of the partition's earlier one.
     pub fn open(&self, group: GroupId, topic: TopicId, index: u32) -> Arc<Tail> {
         let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX));
-        let (first_batches, append_time, applied) = Default::default();
+        let (first_batches, append_time, applied, open) = Default::default();
         let long_commands = self.long_commands.clone();
         let tail = Arc::new(Tail {
             group,
@@ -112,6 +121,7 @@ impl Tails {
             long_commands,
             append_time,
             applied,
+            open,
         });
         lock(&self.all).insert((topic, index), Arc::downgrade(&tail));
         tail
@@ -130,6 +140,12 @@ impl Tails {
 }
 
 impl Summary {
+    /// The answer to the empty query.
+    pub fn bounds(&self) -> Answer {
+        let Self { start, end, lost_until, open_from, aborts_end, .. } = *self;
+        Answer { start, end, lost_until, open_from, aborts_end, ..Answer::default() }
+    }
+
     /// No batch has a later append time.
     pub fn last_append_time_ms(&self) -> u64 {
         let Some(Segment { appended_ms, max_timestamp, .. }) = self.newest else { return 0 };
@@ -155,6 +171,11 @@ impl Tail {
         (applied.summary, applied.closed.clone())
     }
 
+    /// Only the state machine changes them.
+    pub fn open(&self) -> MutexGuard<'_, OpenTransactions> {
+        lock(&self.open)
+    }
+
     pub fn append_time(&self) -> MutexGuard<'_, AppendTime> {
         lock(&self.append_time)
     }
@@ -174,8 +195,7 @@ impl Tail {
         let place = summary.active.zip(batch);
         let place =
             place.map(|(segment, &(_, position))| Place { segment, position, is_exact: true });
-        let Summary { start, end, lost_until, .. } = *summary;
-        Answer { start, end, lost_until, place, ..Answer::default() }
+        Answer { place, ..summary.bounds() }
     }
 
     pub(super) fn appended(&self, summary: Summary, base_offset: i64, position: u64) {
@@ -186,7 +206,16 @@ impl Tail {
         applied.recent.push_back((base_offset, position));
         applied.summary = summary;
         let bytes = summary.active.map_or(0, |active| active.bytes - position);
-        applied.waiters.retain(|it| it.upgrade().is_some_and(|waiter| !waiter.count(bytes)));
+        let stable = summary.bounds().stable();
+        let stable_bytes = match std::mem::replace(&mut applied.stable, stable) {
+            before if before >= stable => 0,
+            before if before == base_offset => bytes,
+            // A transaction has ended, whose size is not known.
+            _ => i32::MAX as u64,
+        };
+        let has_enough =
+            |it: Arc<Waiter>| it.count(if it.is_for_committed { stable_bytes } else { bytes });
+        applied.waiters.retain(|it| !it.upgrade().is_none_or(has_enough));
     }
 
     /// Ends the long polls: the topic is deleted, or the replica has left this node.
@@ -206,8 +235,9 @@ impl Tail {
 }
 
 impl Waiter {
-    pub fn new(min_bytes: i32) -> Arc<Self> {
-        Arc::new(Self { missing_bytes: AtomicI64::new(min_bytes.into()), enough: Notify::new() })
+    pub fn new(min_bytes: i32, is_for_committed: bool) -> Arc<Self> {
+        let missing_bytes = AtomicI64::new(min_bytes.into());
+        Arc::new(Self { missing_bytes, is_for_committed, enough: Notify::new() })
     }
 
     /// Counts bytes that can be read. True once they are enough.

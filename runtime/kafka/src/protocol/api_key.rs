@@ -50,10 +50,10 @@ macro_rules! api_keys {
 
 // Name = code, versions, first flexible version.
 //
-// Produce starts at 0 although it is served from 3, or older librdkafka would stop compressing. It ends at 11, and
-// InitProducerId at 5, because later versions announce kinds of transactions.
+// Produce starts at 0 although it is served from 3, or older librdkafka would stop compressing. InitProducerId ends
+// at 5, since 6 announces two-phase commits. AddPartitionsToTxn ends at 3, since later versions are for brokers.
 api_keys! {
-    Produce = 0, 0..=11, Some(9);
+    Produce = 0, 0..=12, Some(9);
     Fetch = 1, 4..=18, Some(12);
     ListOffsets = 2, 1..=11, Some(6);
     Metadata = 3, 0..=13, Some(9);
@@ -73,6 +73,10 @@ api_keys! {
     DeleteRecords = 21, 0..=2, Some(2);
     InitProducerId = 22, 0..=5, Some(2);
     OffsetForLeaderEpoch = 23, 2..=4, Some(4);
+    AddPartitionsToTxn = 24, 0..=3, Some(3);
+    AddOffsetsToTxn = 25, 0..=4, Some(3);
+    EndTxn = 26, 0..=5, Some(3);
+    TxnOffsetCommit = 28, 0..=5, Some(3);
     DescribeAcls = 29, 1..=3, Some(2);
     CreateAcls = 30, 1..=3, Some(2);
     DeleteAcls = 31, 1..=3, Some(2);
@@ -91,6 +95,9 @@ api_keys! {
     DescribeUserScramCredentials = 50, 0..=0, Some(0);
     AlterUserScramCredentials = 51, 0..=0, Some(0);
     DescribeCluster = 60, 0..=2, Some(0);
+    DescribeProducers = 61, 0..=0, Some(0);
+    DescribeTransactions = 65, 0..=0, Some(0);
+    ListTransactions = 66, 0..=1, Some(0);
 }
 
 impl ApiKey {

@@ -24,6 +24,10 @@ macro_rules! with_every_request {
             delete_records::DeleteRecordsRequest,
             init_producer_id::InitProducerIdRequest,
             offset_for_leader_epoch::OffsetForLeaderEpochRequest,
+            add_partitions_to_txn::AddPartitionsToTxnRequest,
+            add_offsets_to_txn::AddOffsetsToTxnRequest,
+            end_txn::EndTxnRequest,
+            txn_offset_commit::TxnOffsetCommitRequest,
             describe_acls::DescribeAclsRequest,
             create_acls::CreateAclsRequest,
             delete_acls::DeleteAclsRequest,
@@ -42,6 +46,9 @@ macro_rules! with_every_request {
             describe_user_scram_credentials::DescribeUserScramCredentialsRequest,
             alter_user_scram_credentials::AlterUserScramCredentialsRequest,
             describe_cluster::DescribeClusterRequest,
+            describe_producers::DescribeProducersRequest,
+            describe_transactions::DescribeTransactionsRequest,
+            list_transactions::ListTransactionsRequest,
         }
     };
 }

@@ -97,6 +97,11 @@ impl BatchHeader {
         self.attributes & TRANSACTIONAL_BIT != 0
     }
 
+    /// Whether it ends a transaction.
+    pub fn is_marker(&self) -> bool {
+        self.attributes & CONTROL_BIT != 0
+    }
+
     pub fn last_offset(&self) -> i64 {
         self.base_offset.saturating_add(self.last_offset_delta.into())
     }

@@ -14,6 +14,7 @@ mod fingerprint;
 mod header;
 mod inflater;
 mod lookup;
+mod marker;
 mod record;
 mod rewrite;
 #[cfg(test)]
@@ -25,5 +26,6 @@ mod validation;
 pub use fingerprint::fingerprint;
 pub use header::{BatchHeader, HEADER_BYTES};
 pub use lookup::{first_at_or_after, latest_from};
+pub use marker::marker;
 pub use rewrite::{Keyed, Unreadable, each_key, rewrite};
 pub use validation::{Invalid, Rules, check, with_append_time};

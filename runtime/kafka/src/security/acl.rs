@@ -46,6 +46,7 @@ pub(crate) enum ResourceType {
     Topic = 2,
     Group = 3,
     Cluster = 4,
+    TransactionalId = 5,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -104,6 +105,7 @@ impl Acl {
         let resource_type = match scope {
             Scope::Topics => ResourceType::Topic,
             Scope::Groups => ResourceType::Group,
+            Scope::TransactionalIds => ResourceType::TransactionalId,
         };
         let is_prefix = !prefix.is_empty();
         let name = if is_prefix { prefix } else { ANY_NAME };
@@ -113,7 +115,10 @@ impl Acl {
     pub fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
         let is_covered = match (self.resource_type, resource) {
             (ResourceType::Topic, Resource::Topic(name))
-            | (ResourceType::Group, Resource::Group(name)) => self.has_name(name),
+            | (ResourceType::Group, Resource::Group(name))
+            | (ResourceType::TransactionalId, Resource::TransactionalId(name)) => {
+                self.has_name(name)
+            }
             (ResourceType::Cluster, Resource::Cluster) => true,
             _ => false,
         };
@@ -135,6 +140,7 @@ impl fmt::Display for Acl {
         let kind = match self.resource_type {
             ResourceType::Topic => "topic",
             ResourceType::Group => "group",
+            ResourceType::TransactionalId => "transactional id",
             ResourceType::Cluster => return write!(formatter, "ACL {operation:?} on the cluster"),
         };
         match name.as_str() {

@@ -55,6 +55,8 @@ impl Caller {
     pub fn may(&self, operation: impl Into<Operation>, resource: Resource<'_>) -> bool {
         let operation = operation.into();
         self.has(|grant| grant.allows(operation, resource), |acl| acl.allows(operation, resource))
+            // The administrators from before transactions. They could grant it to themselves.
+            || matches!(resource, Resource::TransactionalId(_)) && self.has_all_grants()
     }
 
     /// Whether the caller may know of `resource`. Kafka calls this operation Describe.
@@ -85,12 +87,16 @@ impl Caller {
 
     /// Whether the caller may change users, and so give itself every right. Grants are enough only if they leave none out.
     pub(crate) fn may_change_users(&self) -> bool {
+        self.has_all_grants()
+            || self.has(|_| false, |acl| acl.allows(Operation::Alter, Resource::Cluster))
+    }
+
+    fn has_all_grants(&self) -> bool {
         let has_all = |scope| {
             let all = Grant { scope, prefix: String::new(), right: Right::Admin };
             self.has(|grant| *grant == all, |_| false)
         };
         has_all(Scope::Topics) && has_all(Scope::Groups)
-            || self.has(|_| false, |acl| acl.allows(Operation::Alter, Resource::Cluster))
     }
 
     /// The bits of those `operations` that the caller may do with `resource`, as responses have them.

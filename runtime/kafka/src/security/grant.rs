@@ -28,6 +28,8 @@ pub enum Resource<'a> {
     Topic(&'a str),
     /// The consumer group of this id.
     Group(&'a str),
+    /// The producers with this transactional id.
+    TransactionalId(&'a str),
     /// The whole cluster. Of grants, only [`Right::Admin`] on all topics covers it.
     Cluster,
 }
@@ -40,6 +42,9 @@ pub enum Scope {
     Topics,
     /// Ids of consumer groups.
     Groups,
+    /// Transactional ids. Producers need [`Right::Write`].
+    #[serde(rename = "transactional_ids")]
+    TransactionalIds,
 }
 
 /// One right on the topics or consumer groups whose names begin with `prefix`.
@@ -71,14 +76,15 @@ impl Grant {
 
     pub(super) fn covers(&self, resource: Resource<'_>) -> bool {
         match (self.scope, resource) {
-            (Scope::Topics, Resource::Topic(name)) | (Scope::Groups, Resource::Group(name)) => {
+            (Scope::Topics, Resource::Topic(name))
+            | (Scope::Groups, Resource::Group(name))
+            | (Scope::TransactionalIds, Resource::TransactionalId(name)) => {
                 name.starts_with(&self.prefix)
             }
             (Scope::Topics, Resource::Cluster) => {
                 self.prefix.is_empty() && self.right == Right::Admin
             }
-            (Scope::Topics, Resource::Group(_))
-            | (Scope::Groups, Resource::Topic(_) | Resource::Cluster) => false,
+            _ => false,
         }
     }
 }
@@ -93,6 +99,7 @@ impl fmt::Display for Grant {
         let scope = match self.scope {
             Scope::Topics => "topics",
             Scope::Groups => "groups",
+            Scope::TransactionalIds => "transactional ids",
         };
         if self.prefix.is_empty() {
             write!(formatter, "{right} on all {scope}")

@@ -19,12 +19,14 @@ use super::grant::{Grant, Right, Scope};
 /// A stored right from here on is an operation's code plus this.
 const OF_ACLS: u32 = 16;
 /// By stored scope, from 1: an ACL's type, and whether its name is a prefix.
-const SCOPES: [(ResourceType, bool); 5] = [
+const SCOPES: [(ResourceType, bool); 7] = [
     (ResourceType::Topic, true),
     (ResourceType::Group, true),
     (ResourceType::Topic, false),
     (ResourceType::Group, false),
     (ResourceType::Cluster, false),
+    (ResourceType::TransactionalId, true),
+    (ResourceType::TransactionalId, false),
 ];
 
 /// Encoded users by name.
@@ -145,6 +147,7 @@ impl StoredGrant {
         let scope = match grant.scope {
             Scope::Topics => 1,
             Scope::Groups => 2,
+            Scope::TransactionalIds => 6,
         };
         let right = match grant.right {
             Right::Read => 1,
@@ -176,6 +179,7 @@ impl StoredGrant {
         let scope = match self.scope {
             1 => Scope::Topics,
             2 => Scope::Groups,
+            6 => Scope::TransactionalIds,
             _ => return None,
         };
         let right = match self.right {

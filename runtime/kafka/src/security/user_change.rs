@@ -214,6 +214,7 @@ fn start(grant: &Grant) -> Resource<'_> {
     match grant.scope {
         Scope::Topics => Resource::Topic(&grant.prefix),
         Scope::Groups => Resource::Group(&grant.prefix),
+        Scope::TransactionalIds => Resource::TransactionalId(&grant.prefix),
     }
 }
 

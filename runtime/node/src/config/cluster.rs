@@ -283,9 +283,9 @@ impl ClusterConfigBuilder {
             None => findings.missing("cluster.name"),
         }
         if let Some(version) = self.hold_version {
-            const _: () = assert!(NEWEST == 15, "the rule below names the newest version");
+            const _: () = assert!(NEWEST == 16, "the rule below names the newest version");
             let is_known = (WITH_REGISTRY..=NEWEST).contains(&version);
-            let rule = "must be a cluster version from 1 to 15";
+            let rule = "must be a cluster version from 1 to 16";
             findings.require(is_known, "cluster.hold_version", version, rule);
         }
         self.check_nodes(findings);

@@ -159,6 +159,22 @@ impl Sabotage {
         Self::Service(ServiceMutation::OldIdReachesNewTopic),
     ];
 
+    const OF_TRANSACTIONS: &[Self] = &[
+        Self::Service(ServiceMutation::EndIgnoresNumbers),
+        Self::Service(ServiceMutation::EmptyEndForgotten),
+        Self::Service(ServiceMutation::NumberUnchecked),
+        Self::Service(ServiceMutation::OpenRecordsFetched),
+        Self::Service(ServiceMutation::FileUnconfirmed),
+        Self::Service(ServiceMutation::OpenCompacted),
+        Self::Service(ServiceMutation::AbortedKeysMapped),
+        Self::Service(ServiceMutation::LateEndTrusted),
+        Self::Service(ServiceMutation::TimeoutKeepsEpoch),
+        Self::Service(ServiceMutation::ProducerOutlivesRestore),
+        Self::Service(ServiceMutation::CompletedEarly),
+        Self::Service(ServiceMutation::StableUnchecked),
+        Self::Service(ServiceMutation::NothingResolved),
+    ];
+
     const OF_ETCD: &[Self] = &[
         Self::Service(ServiceMutation::FullDisksIgnored),
         Self::Service(ServiceMutation::LeaseTermIgnored),
@@ -264,6 +280,7 @@ impl Sabotage {
             Workload::Absence => Self::OF_ABSENCE,
             Workload::Waits => Self::OF_WAITS,
             Workload::Kafka => Self::OF_KAFKA,
+            Workload::Transactions => Self::OF_TRANSACTIONS,
             Workload::Compaction => Self::OF_COMPACTION,
             Workload::Etcd => Self::OF_ETCD,
             Workload::Sessions => Self::OF_SESSIONS,

@@ -25,7 +25,7 @@ use polyraft_service::mutation::Mutation as ServiceMutation;
 
 use self::clients::{Clients, Phase};
 pub(super) use self::etcd::Etcd;
-pub(super) use self::kafka::{Compaction, Kafka};
+pub(super) use self::kafka::{Compaction, Kafka, Transactions};
 use super::lasting::fault::{Fault, MONTH_MS};
 use super::world::{CALM, FIRST, World, first_nodes};
 use super::{Report, Run, Sabotage};

@@ -1,4 +1,4 @@
-//! OffsetCommit and OffsetDelete.
+//! OffsetCommit, TxnOffsetCommit and OffsetDelete.
 //!
 //! Promise: the valid partitions of a request are one command, and each partition's answer has its own code.
 
@@ -14,16 +14,25 @@ use crate::consumers::coordinators::Coordinators;
 use crate::consumers::group::{Group, Identity, Phase};
 use crate::consumers::limits::{OFFSET_METADATA_BYTES_MAX, WRITE_BYTES_MAX};
 use crate::consumers::rows::{Offset, PartitionId};
+use crate::consumers::transactions::participant_of;
+use crate::participant::{Producer, Ticket};
 use crate::protocol::ErrorCode;
 use crate::protocol::offset_commit::{
-    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitResponse,
-    OffsetCommitResponsePartition, OffsetCommitResponseTopic,
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+    OffsetCommitResponse, OffsetCommitResponsePartition, OffsetCommitResponseTopic,
 };
 use crate::protocol::offset_delete::{
     OffsetDeleteRequest, OffsetDeleteResponse, OffsetDeleteResponsePartition,
     OffsetDeleteResponseTopic,
 };
+use crate::protocol::txn_offset_commit::*;
 use crate::security::{Caller, Operation, Resource};
+use crate::transactions::Transactions;
+
+/// From this version on, TxnOffsetCommit adds its group to its transaction. Source: KIP-890.
+const ADDS_OFFSETS: i16 = 5;
+/// From this one on, clients know `TRANSACTION_ABORTABLE`.
+const WITH_ABORTABLE: i16 = 4;
 
 /// For each partition of a request, in its order: the partition, or why nothing is done for it.
 type Verdicts = Vec<Result<PartitionId, ErrorCode>>;
@@ -36,6 +45,59 @@ impl Coordinators {
         version: i16,
         request: OffsetCommitRequest,
     ) -> OffsetCommitResponse {
+        self.commit_all(caller, version, request, async { Ok(None) }).await
+    }
+
+    /// The same for offsets that count once their transaction commits.
+    pub async fn txn_offset_commit(
+        &self,
+        caller: &Caller,
+        version: i16,
+        request: TxnOffsetCommitRequest,
+    ) -> TxnOffsetCommitResponse {
+        let (id, group) = (request.transactional_id.clone(), request.group_id.clone());
+        let producer = Producer::new(request.producer_id, request.producer_epoch);
+        let transactions = Transactions::new(self.cluster.clone());
+        let ticket = async {
+            let participant = [participant_of(&self.cluster, &group).await?];
+            let ticket = transactions
+                .tickets(&id, producer, &participant, version >= ADDS_OFFSETS)
+                .await
+                .remove(0);
+            ticket.map(Some).map_err(|code| match code {
+                ErrorCode::PRODUCER_FENCED => ErrorCode::INVALID_PRODUCER_EPOCH,
+                ErrorCode::INVALID_TXN_STATE if version >= WITH_ABORTABLE => {
+                    ErrorCode::TRANSACTION_ABORTABLE
+                }
+                ErrorCode::NOT_COORDINATOR | ErrorCode::CONCURRENT_TRANSACTIONS => {
+                    ErrorCode::COORDINATOR_LOAD_IN_PROGRESS
+                }
+                code => code,
+            })
+        };
+        let request = plain(request);
+        let response = match transactions.check_may(caller, Operation::Write, &id) {
+            Ok(()) => self.commit_all(caller, 0, request, ticket).await,
+            Err(_) => answer_all(&request, Err(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED)),
+        };
+        let topics = response.topics.into_iter().map(|topic| {
+            let partitions =
+                topic.partitions.into_iter().map(|it| TxnOffsetCommitResponsePartition {
+                    partition_index: it.partition_index,
+                    error_code: it.error_code,
+                });
+            TxnOffsetCommitResponseTopic { name: topic.name, partitions: partitions.collect() }
+        });
+        TxnOffsetCommitResponse { throttle_time_ms: 0, topics: topics.collect() }
+    }
+
+    async fn commit_all(
+        &self,
+        caller: &Caller,
+        version: i16,
+        request: OffsetCommitRequest,
+        ticket: impl Future<Output = Result<Option<Ticket>, ErrorCode>>,
+    ) -> OffsetCommitResponse {
         let topics = request.topics.iter().map(|topic| {
             let key = TopicKey::of(version >= WITH_IDS, &topic.name, topic.topic_id);
             (key, topic.partitions.iter().map(|it| it.partition_index).collect())
@@ -45,7 +107,7 @@ impl Coordinators {
             check_right(caller, Operation::Read, &request.group_id)?;
             let mut verdicts = self.judge(caller, &topics).await?;
             if verdicts.iter().any(Result::is_ok)
-                && let Err(error) = self.commit(&request, &mut verdicts).await
+                && let Err(error) = self.commit(&request, &mut verdicts, ticket).await
             {
                 let is_of_group = |it: &&mut Result<_, _>| {
                     matches!(it, Ok(_) | Err(ErrorCode::OFFSET_METADATA_TOO_LARGE))
@@ -54,18 +116,7 @@ impl Coordinators {
             }
             Ok(verdicts)
         };
-        let (verdicts, for_all) =
-            outcome.await.map_or_else(|it| (Vec::new(), it), |it| (it, ErrorCode::NONE));
-        let mut codes = verdicts.into_iter().map(code);
-        let topics = request.topics.iter().map(|topic| {
-            let partitions = topic.partitions.iter().map(|it| OffsetCommitResponsePartition {
-                partition_index: it.partition_index,
-                error_code: codes.next().unwrap_or(for_all),
-            });
-            let (name, topic_id) = (topic.name.clone(), topic.topic_id);
-            OffsetCommitResponseTopic { name, topic_id, partitions: partitions.collect() }
-        });
-        OffsetCommitResponse { throttle_time_ms: 0, topics: topics.collect() }
+        answer_all(&request, outcome.await)
     }
 
     /// Deletes offsets of topics that no member subscribes to.
@@ -121,11 +172,16 @@ impl Coordinators {
         &self,
         request: &OffsetCommitRequest,
         verdicts: &mut Verdicts,
+        ticket: impl Future<Output = Result<Option<Ticket>, ErrorCode>>,
     ) -> Result<(), ErrorCode> {
         let (group, generation) = (&request.group_id, request.generation_id_or_member_epoch);
         let coordinator = self.of_group(group).await?;
         let (offsets, is_disk_full) = (offsets_of(request, verdicts)?, self.is_disk_full());
-        let command = Change::Commit(Commit { generation, offsets, is_disk_full }).of(group);
+        let ticket = ticket.await?;
+        let is_in_transaction = ticket.is_some();
+        let command =
+            Change::Commit(Commit { generation, offsets, is_disk_full, ticket }).of(group);
+        let command = (command, is_in_transaction);
         let instance_id = request.group_instance_id.as_deref();
         let sender = (Identity { member_id: &request.member_id, instance_id }, generation);
         let written =
@@ -142,6 +198,7 @@ impl Coordinators {
                 Ok(())
             }
             Ok(Committed { is_fenced: true, .. }) => Err(ErrorCode::ILLEGAL_GENERATION),
+            Ok(Committed { error: error @ 1.., .. }) => Err(ErrorCode(error as i16)),
             _ => Err(ErrorCode::UNKNOWN_SERVER_ERROR),
         }
     }
@@ -172,6 +229,45 @@ impl Coordinators {
             table.write(command)
         })?;
         answer(written).await.map(|_| verdicts)
+    }
+}
+
+fn answer_all(
+    request: &OffsetCommitRequest,
+    outcome: Result<Verdicts, ErrorCode>,
+) -> OffsetCommitResponse {
+    let (verdicts, for_all) =
+        outcome.map_or_else(|it| (Vec::new(), it), |it| (it, ErrorCode::NONE));
+    let mut codes = verdicts.into_iter().map(code);
+    let topics = request.topics.iter().map(|topic| {
+        let partitions = topic.partitions.iter().map(|it| OffsetCommitResponsePartition {
+            partition_index: it.partition_index,
+            error_code: codes.next().unwrap_or(for_all),
+        });
+        let (name, topic_id) = (topic.name.clone(), topic.topic_id);
+        OffsetCommitResponseTopic { name, topic_id, partitions: partitions.collect() }
+    });
+    OffsetCommitResponse { throttle_time_ms: 0, topics: topics.collect() }
+}
+
+/// What is left without its transaction.
+fn plain(request: TxnOffsetCommitRequest) -> OffsetCommitRequest {
+    let topics = request.topics.into_iter().map(|topic| {
+        let partitions = topic.partitions.into_iter().map(|it| OffsetCommitRequestPartition {
+            partition_index: it.partition_index,
+            committed_offset: it.committed_offset,
+            committed_leader_epoch: it.committed_leader_epoch,
+            committed_metadata: it.committed_metadata,
+        });
+        OffsetCommitRequestTopic { name: topic.name, topic_id: 0, partitions: partitions.collect() }
+    });
+    OffsetCommitRequest {
+        group_id: request.group_id,
+        generation_id_or_member_epoch: request.generation_id,
+        member_id: request.member_id,
+        group_instance_id: request.group_instance_id,
+        topics: topics.collect(),
+        ..OffsetCommitRequest::default()
     }
 }
 

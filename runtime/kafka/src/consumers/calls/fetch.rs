@@ -1,6 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use polyraft::{Registry, Topic, TopicId};
+use polyraft_service::mutation::Mutation;
 use tokio::sync::OnceCell;
 use tokio::task::consume_budget;
 
@@ -25,6 +26,8 @@ struct Fetch<'a> {
     coordinators: &'a Coordinators,
     caller: &'a Caller,
     has_ids: bool,
+    /// Whether an offset that an open transaction may replace is an error.
+    requires_stable: bool,
     found: Found,
     current: OnceCell<Current>,
 }
@@ -38,7 +41,9 @@ impl Coordinators {
         request: OffsetFetchRequest,
     ) -> OffsetFetchResponse {
         let (found, current, has_ids) = (Found::new(), OnceCell::new(), version >= WITH_IDS);
-        let mut fetch = Fetch { coordinators: self, caller, has_ids, found, current };
+        let requires_stable = request.require_stable && !Mutation::StableUnchecked.is_on();
+        let mut fetch =
+            Fetch { coordinators: self, caller, has_ids, requires_stable, found, current };
         if version < WITH_MANY_GROUPS {
             return fetch.only_group(request, version).await;
         }
@@ -133,7 +138,8 @@ impl Fetch<'_> {
             consume_budget().await;
         }
         current.get(|_| has_all)?;
-        let (mut offsets, mut answers) = (read_named(coordinator, group, ids).await?, Vec::new());
+        let (mut offsets, mut answers) =
+            (self.read_named(coordinator, group, ids).await?, Vec::new());
         for (asked, topic) in seen {
             answers.push(answer_named(asked, topic, &mut offsets));
             consume_budget().await;
@@ -152,7 +158,8 @@ impl Fetch<'_> {
         loop {
             let page = coordinator.read(Question::AllOffsets(()).of(group, after)).await?;
             for PartitionOffset { partition, offset } in page.offsets {
-                let answer = fetched(partition.index as i32, Some(offset), ErrorCode::NONE);
+                let stored = self.unless_unstable(&page.unstable, partition, Some(offset));
+                let answer = fetched(partition.index as i32, stored);
                 by_topic.entry(TopicId::new(partition.topic())).or_default().push(answer);
             }
             after = page.last;
@@ -172,24 +179,44 @@ impl Fetch<'_> {
         });
         Ok(topics.collect())
     }
-}
 
-/// Stored offsets, each to be taken once.
-type Untaken = BTreeMap<PartitionId, Option<Offset>>;
-
-async fn read_named(
-    coordinator: &Coordinator,
-    group: &str,
-    ids: BTreeSet<PartitionId>,
-) -> Result<Untaken, ErrorCode> {
-    let mut offsets = BTreeMap::new();
-    for ids in Vec::from_iter(ids).chunks(PAGE_ROWS_MAX) {
-        let question = Question::Offsets(Partitions { partitions: ids.to_vec() });
-        let page = coordinator.read(question.of(group, None)).await?;
-        offsets.extend(page.offsets.into_iter().map(|it| (it.partition, Some(it.offset))));
+    fn unless_unstable(
+        &self,
+        unstable: &[PartitionId],
+        partition: PartitionId,
+        offset: Option<Offset>,
+    ) -> Stored {
+        match self.requires_stable && unstable.binary_search(&partition).is_ok() {
+            true => Err(ErrorCode::UNSTABLE_OFFSET_COMMIT),
+            false => Ok(offset),
+        }
     }
-    Ok(offsets)
+
+    async fn read_named(
+        &self,
+        coordinator: &Coordinator,
+        group: &str,
+        ids: BTreeSet<PartitionId>,
+    ) -> Result<Untaken, ErrorCode> {
+        let mut offsets = BTreeMap::new();
+        for ids in Vec::from_iter(ids).chunks(PAGE_ROWS_MAX) {
+            let question = Question::Offsets(Partitions { partitions: ids.to_vec() });
+            let page = coordinator.read(question.of(group, None)).await?;
+            let mut found =
+                BTreeMap::from_iter(page.offsets.into_iter().map(|it| (it.partition, it.offset)));
+            let stored = ids
+                .iter()
+                .map(|id| (*id, self.unless_unstable(&page.unstable, *id, found.remove(id))));
+            offsets.extend(stored.filter(|(_, it)| *it != Ok(None)).map(|(id, it)| (id, Some(it))));
+        }
+        Ok(offsets)
+    }
 }
+
+/// A partition's offset, if it has one.
+type Stored = Result<Option<Offset>, ErrorCode>;
+/// Each is to be taken once.
+type Untaken = BTreeMap<PartitionId, Option<Stored>>;
 
 fn answer_named(
     asked: &OffsetFetchRequestTopics,
@@ -198,28 +225,28 @@ fn answer_named(
 ) -> OffsetFetchResponseTopics {
     let partitions = asked.partition_indexes.iter().filter_map(|&index| {
         let offset = match partition_id(topic, index).and_then(|id| offsets.get_mut(&id)) {
-            Some(offset) => Some(offset.take()?),
-            None => None,
+            Some(offset) => offset.take()?,
+            None => Ok(None),
         };
-        Some(fetched(index, offset, ErrorCode::NONE))
+        Some(fetched(index, offset))
     });
     let (name, topic_id) = (asked.name.clone(), asked.topic_id);
     OffsetFetchResponseTopics { name, topic_id, partitions: partitions.collect() }
 }
 
 fn refused(asked: &OffsetFetchRequestTopics, error: ErrorCode) -> OffsetFetchResponseTopics {
-    let partitions = asked.partition_indexes.iter().map(|index| fetched(*index, None, error));
+    let partitions = asked.partition_indexes.iter().map(|index| fetched(*index, Err(error)));
     let (name, topic_id) = (asked.name.clone(), asked.topic_id);
     OffsetFetchResponseTopics { name, topic_id, partitions: partitions.collect() }
 }
 
-fn fetched(
-    partition_index: i32,
-    offset: Option<Offset>,
-    error_code: ErrorCode,
-) -> OffsetFetchResponsePartitions {
-    let offset =
-        offset.unwrap_or_else(|| Offset { offset: -1, leader_epoch: -1, ..Offset::default() });
+fn fetched(partition_index: i32, stored: Stored) -> OffsetFetchResponsePartitions {
+    let error_code = stored.as_ref().err().copied().unwrap_or_default();
+    let offset = stored.ok().flatten().unwrap_or_else(|| Offset {
+        offset: -1,
+        leader_epoch: -1,
+        ..Offset::default()
+    });
     OffsetFetchResponsePartitions {
         partition_index,
         committed_offset: offset.offset,

@@ -31,6 +31,7 @@ use crate::protocol::leave_group::{
 };
 use crate::protocol::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use crate::security::{Caller, Operation};
+use crate::transactions::{self, ID_BYTES_MAX, Transactions};
 
 /// FindCoordinator's key types.
 const GROUP_KEY: i8 = 0;
@@ -60,8 +61,8 @@ impl Coordinators {
         let (mut search, mut coordinators) = (None, Vec::new());
         for key in keys {
             consume_budget().await;
-            let found = match check_key(caller, request.key_type, &key) {
-                Ok(()) => self.find(caller, &key, &mut search).await,
+            let found = match self.check_key(caller, request.key_type, &key) {
+                Ok(()) => self.find(caller, (request.key_type, &key), &mut search).await,
                 Err(refusal) => Err(refusal),
             };
             let (error_code, error_message, node_id, host, port) = match found {
@@ -183,11 +184,32 @@ impl Coordinators {
         response
     }
 
-    /// The groups of one request share a `search`, and so its waits.
+    fn check_key(
+        &self,
+        caller: &Caller,
+        key_type: i8,
+        key: &str,
+    ) -> Result<(), (ErrorCode, String)> {
+        if key_type != TRANSACTION_KEY {
+            return check_group_key(caller, key_type, key);
+        }
+        let may =
+            Transactions::new(self.cluster.clone()).check_may(caller, Operation::Describe, key);
+        may.map_err(|why| (ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, why))?;
+        let rule = || {
+            format!("the transactional id has {} bytes; 1 to {ID_BYTES_MAX} are allowed", key.len())
+        };
+        (1..=ID_BYTES_MAX)
+            .contains(&key.len())
+            .then_some(())
+            .ok_or_else(|| (ErrorCode::INVALID_REQUEST, rule()))
+    }
+
+    /// The keys of one request share a `search`, and so its waits.
     async fn find(
         &self,
         caller: &Caller,
-        group: &str,
+        (key_type, key): (i8, &str),
         search: &mut Option<Search>,
     ) -> Result<Broker, (ErrorCode, String)> {
         let unavailable = |why| (ErrorCode::COORDINATOR_NOT_AVAILABLE, why);
@@ -196,14 +218,18 @@ impl Coordinators {
             None => {
                 let topic = async {
                     self.cluster.ready().await?;
-                    self.cluster.groups_topic().await
+                    match key_type {
+                        GROUP_KEY => self.cluster.groups_topic().await,
+                        _ => self.cluster.transactions_topic().await,
+                    }
                 };
                 search
                     .insert(Search { topic: topic.await, end: Instant::now() + ELECTION_WAIT_MAX })
             }
         };
-        let (topic, index) =
-            (topic.as_ref().map_err(|it| unavailable(it.0.clone()))?, partition_of(group));
+        let topic = topic.as_ref().map_err(|it| unavailable(it.0.clone()))?;
+        let index =
+            if key_type == GROUP_KEY { partition_of(key) } else { transactions::partition_of(key) };
         loop {
             let leader =
                 self.cluster.node.partition(topic, index).and_then(|it| self.cluster.leader(&it));
@@ -265,7 +291,7 @@ impl Coordinators {
     }
 }
 
-fn check_key(caller: &Caller, key_type: i8, key: &str) -> Result<(), (ErrorCode, String)> {
+fn check_group_key(caller: &Caller, key_type: i8, key: &str) -> Result<(), (ErrorCode, String)> {
     let (sight, bytes) = (code(check_sight(caller, key)), key.len());
     Err(match key_type {
         GROUP_KEY if sight != ErrorCode::NONE => {
@@ -276,10 +302,6 @@ fn check_key(caller: &Caller, key_type: i8, key: &str) -> Result<(), (ErrorCode,
             format!("the group id has {bytes} bytes; {NAME_BYTES_MAX} are allowed"),
         ),
         GROUP_KEY => return Ok(()),
-        TRANSACTION_KEY => {
-            let why = "transactions are not supported: remove transactional.id";
-            (ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, why.into())
-        }
         _ => (ErrorCode::INVALID_REQUEST, format!("the key type {key_type} is not supported")),
     })
 }

@@ -7,10 +7,10 @@ use polyraft_service::mutation::Mutation;
 use prost::Message;
 
 use super::{PartitionMachine, is_indexed, refusal};
-use crate::partition::batches;
 use crate::partition::cleaning::{Checkpoint, Clean, Close};
 use crate::partition::commands::{AppendMode, Outcome};
 use crate::partition::rows::{CLEANED, INDEX, IndexRow, SEGMENTS, Segment};
+use crate::partition::{aborts, batches};
 use crate::protocol::ErrorCode;
 
 /// The answer to a command that does not fit the log.
@@ -34,6 +34,11 @@ impl PartitionMachine {
             INDEX.delete(state, offset)?;
         }
         SEGMENTS.delete(state, source.base)?;
+        if clean.from < self.head.aborts_end {
+            let markers = batches(survivors).filter(|(_, it)| it.is_marker());
+            let stay = markers.map(|(_, it)| it.base_offset).collect();
+            aborts::remove(state, clean.from..clean.to, usize::MAX, &stay)?;
+        }
         let (mut replaced, mut segments) = (at..at + 1, Vec::new());
         if !survivors.is_empty() {
             let preceding = self.closed.before(source.base).copied();

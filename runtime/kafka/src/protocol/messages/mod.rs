@@ -10,6 +10,7 @@ mod log;
 mod membership;
 mod offsets;
 mod topics;
+mod transactions;
 mod users;
 
 pub use cluster::*;
@@ -18,4 +19,5 @@ pub use log::*;
 pub use membership::*;
 pub use offsets::*;
 pub use topics::*;
+pub use transactions::*;
 pub use users::*;

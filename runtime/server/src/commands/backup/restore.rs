@@ -8,7 +8,8 @@ use polyraft::backup::{self, BackupError, RestoreOptions, Restored};
 use polyraft::{MaintenanceError, PartitionName};
 use polyraft_etcd::mvcc::import::Snapshot;
 use polyraft_kafka::{
-    CLUSTER_KIND, PARTITION_KIND, RETENTION_HOLD_SETTING, WITH_COMPACTION, restored_settings,
+    CLUSTER_KIND, GROUPS_KIND, PARTITION_KIND, RETENTION_HOLD_SETTING, TRANSACTIONS_KIND,
+    WITH_COMPACTION, WITH_TRANSACTIONS, restored_settings,
 };
 use polyraft_service::cluster::keyspace_name;
 use polyraft_service::kinds::KEYSPACE;
@@ -201,8 +202,9 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), CommandError> {
 fn add_kafkas_options(options: &mut RestoreOptions, held_until_ms: u64) {
     let hold = [(RETENTION_HOLD_SETTING.to_owned(), held_until_ms.to_string())];
     options.settings.insert(PARTITION_KIND.to_owned(), hold.into());
-    let kinds = [PARTITION_KIND, CLUSTER_KIND];
-    options.state_versions.extend(kinds.map(|it| (it.to_owned(), WITH_COMPACTION)));
+    let kinds = [PARTITION_KIND, GROUPS_KIND, TRANSACTIONS_KIND].map(|it| (it, WITH_TRANSACTIONS));
+    let versions = kinds.into_iter().chain([(CLUSTER_KIND, WITH_COMPACTION)]);
+    options.state_versions.extend(versions.map(|(kind, version)| (kind.to_owned(), version)));
     options.topic_settings = Some(restored_settings);
 }
 

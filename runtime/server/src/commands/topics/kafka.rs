@@ -84,6 +84,9 @@ struct Prefixes {
     /// On the consumer groups whose ids begin with this. "" means all groups.
     #[arg(long, value_name = "PREFIX")]
     groups: Option<String>,
+    /// On the transactional ids that begin with this. "" means all. Producers need write.
+    #[arg(long, value_name = "PREFIX")]
+    transactional_ids: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -129,10 +132,16 @@ impl GrantArgs {
             RightArg::Write => Right::Write,
             RightArg::Admin => Right::Admin,
         };
-        let Prefixes { topics, groups } = &self.prefixes;
-        let scope = if topics.is_some() { Scope::Topics } else { Scope::Groups };
-        let prefix = topics.as_ref().or(groups.as_ref()).expect("clap requires one of them");
-        Grant { scope, prefix: prefix.clone(), right }
+        let Prefixes { topics, groups, transactional_ids } = &self.prefixes;
+        let given = [
+            (Scope::Topics, topics),
+            (Scope::Groups, groups),
+            (Scope::TransactionalIds, transactional_ids),
+        ];
+        let grant = |(scope, prefix): (_, &Option<String>)| {
+            Some(Grant { scope, prefix: prefix.clone()?, right })
+        };
+        given.into_iter().find_map(grant).expect("clap requires one of them")
     }
 }
 

@@ -11,6 +11,8 @@ const DISK_PERCENT_MAX: u64 = 85;
 /// As for the alert `PolyraftBackupOld`.
 const BACKUP_AGE_MAX_MS: u64 = 2 * DAY_MS;
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
+/// A transaction is named from this age on, and from the second it has outlasted every timeout.
+const TRANSACTION_AGES_S: (u64, u64) = (10, 16 * 60);
 const CUT_OFF: &str = "cut off";
 const ASK_ANOTHER: &str = "Open the console of another node, which may see more.";
 const FREE_SPACE: &str =
@@ -85,6 +87,7 @@ pub(super) fn all(facts: &Facts<'_>, lists: &Lists) -> Vec<Finding> {
         );
     }
     found.extend(of_consumers(&lists.consumers));
+    found.extend(of_transactions(facts));
     found.extend(of_maintenance(facts));
     found
 }
@@ -305,6 +308,24 @@ fn of_consumers(consumers: &[Row]) -> Option<Finding> {
         format!(" Also lagging: {}.", counted(others, "other group"))
     };
     Some(Finding::new(Level::Warning, format!("{what}.{others}"), advice, "consumers"))
+}
+
+fn of_transactions(facts: &Facts<'_>) -> Option<Finding> {
+    let reports = facts.health.nodes.keys().filter_map(|node| facts.report(*node));
+    let oldest = reports.filter_map(|it| it.oldest_transaction.as_ref()).max();
+    let (age_s, name) = oldest.filter(|(age_s, _)| *age_s >= TRANSACTION_AGES_S.0)?;
+    let (level, advice) = match *age_s < TRANSACTION_AGES_S.1 {
+        true => (
+            Level::Note,
+            "Readers of committed records wait until its producer ends it, or it times out.",
+        ),
+        false => (
+            Level::Warning,
+            "It ends once its coordinator has a quorum. See `polyraft cluster status`.",
+        ),
+    };
+    let what = format!("The oldest open transaction is that of {name:?}, since {age_s} s.");
+    Some(Finding::new(level, what, advice, ""))
 }
 
 fn of_maintenance(facts: &Facts<'_>) -> Vec<Finding> {

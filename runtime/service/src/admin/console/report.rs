@@ -49,6 +49,8 @@ pub struct Report {
     pub(super) receiving: BTreeMap<u64, u64>,
     pub(super) consumer_groups: Vec<ConsumerGroup>,
     pub(super) consumer_groups_left_out: usize,
+    /// Its age in seconds, and its name.
+    pub(super) oldest_transaction: Option<(u64, String)>,
 }
 
 /// A replica's size in bytes, a count that grows with its writes, and whether that counts records instead of log entries.
@@ -98,6 +100,11 @@ impl Report {
     /// Lists a consumer group. Only the node that coordinates it should.
     pub fn add_consumer_group(&mut self, group: ConsumerGroup) {
         self.consumer_groups.push(group);
+    }
+
+    /// Names the oldest transaction that is open in the groups which this node leads.
+    pub fn set_oldest_transaction(&mut self, name: &str, age: Duration) {
+        self.oldest_transaction = Some((age.as_secs(), name.to_owned()));
     }
 
     /// Blocks.

@@ -97,6 +97,10 @@ impl Clients {
         self.phase.set(phase);
     }
 
+    pub fn is_turbulent(&self) -> bool {
+        self.phase.get() == Phase::Turbulent
+    }
+
     pub fn is_ending(&self) -> bool {
         self.phase.get() == Phase::Ending
     }

@@ -9,6 +9,7 @@ mod newcomer;
 mod producer;
 pub(super) mod records;
 mod stalled_senders;
+mod transactions;
 mod waiting_reader;
 
 use std::cell::RefCell;
@@ -24,6 +25,7 @@ use polyraft_kafka::{KafkaSettings, PARTITION_KIND};
 use tokio::time::{Instant, sleep};
 
 pub use self::compaction::Compaction;
+pub use self::transactions::Transactions;
 use self::link::Link;
 use self::records::Told;
 use super::clients::{Client, Clients, RETRY_PAUSE};

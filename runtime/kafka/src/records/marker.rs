@@ -1,0 +1,43 @@
+//! The control batch that ends a transaction in a partition.
+
+use bytes::BufMut;
+
+use super::header::{CONTROL_BIT, LENGTH_AT, MAGIC, PREFIX_BYTES, TRANSACTIONAL_BIT, seal};
+
+/// One that commits or aborts. Its offset and its leader epoch are 0.
+pub fn marker((producer, epoch): (i64, i16), commits: bool, time_ms: i64) -> Vec<u8> {
+    let mut batch = vec![0; PREFIX_BYTES + 4];
+    batch.put_u8(MAGIC);
+    batch.put_u32(0);
+    batch.put_i16(TRANSACTIONAL_BIT | CONTROL_BIT);
+    batch.put_i32(0);
+    batch.put_i64(time_ms);
+    batch.put_i64(time_ms);
+    batch.put_i64(producer);
+    batch.put_i16(epoch);
+    batch.put_i32(-1);
+    batch.put_i32(1);
+    // Lengths are zigzag varints: a record of 16 bytes, with a key of 4 and a value of 6. Each begins with the version 0.
+    batch.put_slice(&[32, 0, 0, 0]);
+    batch.put_slice(&[8, 0, 0, 0, commits.into()]);
+    batch.put_slice(&[12, 0, 0, 0, 0, 0, 0]);
+    batch.put_u8(0);
+    let length = (batch.len() - PREFIX_BYTES) as i32;
+    batch[LENGTH_AT..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
+    seal(&mut batch);
+    batch
+}
+
+#[cfg(test)]
+mod tests {
+    use kafka_protocol::records::RecordBatchDecoder;
+
+    #[test]
+    fn another_codec_reads_a_marker() {
+        let mut batch = bytes::Bytes::from(super::marker((7, 3), true, 99));
+        let record = RecordBatchDecoder::decode(&mut batch).unwrap().records.remove(0);
+        assert!(record.control && record.transactional && batch.is_empty());
+        assert_eq!((record.producer_id, record.producer_epoch, record.timestamp), (7, 3, 99));
+        assert_eq!(record.key.as_deref(), Some(&[0, 0, 0, 1][..]));
+    }
+}

@@ -1,0 +1,145 @@
+//! Transactions over two partitions and a group's offsets: producers of both protocols, and readers of committed records.
+//!
+//! Half of the runs compact the topic. Some take a backup between the short faults, and in the end restore all of it, or only the topic.
+
+mod ledger;
+mod producer;
+mod reader;
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use polyraft::backup::{BackupOptions, RestoreOptions, transfer};
+use polyraft::{GroupId, NodeId, TopicSpec};
+use polyraft_kafka::PARTITION_KIND;
+use tempfile::TempDir;
+use tokio::time::sleep;
+
+use self::ledger::{Fate, Ledger};
+use self::producer::Producer;
+use self::reader::Reader;
+use super::{Kafka, PARTITIONS, TOPIC};
+use crate::harness::memory_node::{MemoryNode, ServiceMachines};
+use crate::sim::nodes::services::Simulated;
+use crate::sim::nodes::services::clients::{Client, Clients, RETRY_PAUSE};
+use crate::sim::nodes::world::World;
+
+/// Those with an even number speak the older protocol.
+const PRODUCERS: u8 = 4;
+/// So low that a segment takes several commands, and fetches meet passes.
+const CLEANER_BYTES_PER_SECOND: u64 = 32 << 10;
+
+pub struct Transactions {
+    kafka: Kafka,
+    began: tokio::time::Instant,
+    ledger: Rc<RefCell<Ledger>>,
+    saved: Option<Saved>,
+}
+
+struct Saved {
+    folder: TempDir,
+    is_of_one_moment: bool,
+    /// As it was before the backup began.
+    ledger: Ledger,
+}
+
+impl Simulated for Transactions {
+    const KIND: &str = PARTITION_KIND;
+    const CHECK_MAX: Duration = Duration::from_secs(300);
+
+    fn new(clients: Rc<Clients>) -> Self {
+        transfer::block_in_place();
+        let mut kafka = Kafka::with_users(clients, false);
+        kafka.settings.cleaner_bytes_per_second = CLEANER_BYTES_PER_SECOND;
+        kafka.settings.cleaner_memory_bytes = Some(1 << 20);
+        Self { kafka, began: tokio::time::Instant::now(), ledger: Rc::default(), saved: None }
+    }
+
+    fn machines(&mut self) -> Arc<ServiceMachines> {
+        self.kafka.machines()
+    }
+
+    fn start(&mut self, node: &MemoryNode, has_listener: bool) {
+        // A simulated clock begins anew at each start.
+        node.clock.step_wall(self.began.elapsed().as_millis() as i64);
+        self.kafka.start(node, has_listener);
+    }
+
+    async fn begin(&mut self, world: &mut World) -> Vec<GroupId> {
+        let (shared, api) = (&self.kafka.shared, world.node(NodeId::new(1)).api.clone());
+        let spec = TopicSpec::new(TOPIC, PARTITION_KIND)
+            .partitions(PARTITIONS as u32)
+            .voters(world.running().len() as u8)
+            .setting("retention.ms", "-1")
+            .setting("cleanup.policy", world.dice.pick(&["compact", "delete"]))
+            .setting("segment.ms", "2000")
+            .setting("min.cleanable.dirty.ratio", "0.05")
+            .setting("delete.retention.ms", world.dice.pick(&["0", "5000"]));
+        let topic = api.create_topic(spec).await.expect("every node runs");
+        for number in 0..PRODUCERS {
+            let client = Client { role: "producer", number, home: None, writes: true };
+            shared.clients.spawn(client, Producer::new(shared, &self.ledger, number).run(client));
+        }
+        for number in 0..PARTITIONS as u8 {
+            let client = Client { role: "reader", number, home: None, writes: false };
+            shared.clients.spawn(client, Reader::new(shared, &self.ledger, number.into()).run(client));
+        }
+        let registry = api.read_metadata().await.expect("every node runs");
+        (0..PARTITIONS as u32).filter_map(|index| registry.partition(&topic, index)).collect()
+    }
+
+    async fn disturb(&mut self, world: &mut World) {
+        if !world.dice.per_mille(200) {
+            return;
+        }
+        let folder = TempDir::new_in("/dev/shm").or_else(|_| TempDir::new()).expect("there is room");
+        let (api, mut options) = (world.any_running().api.clone(), BackupOptions::default());
+        options.groups = [TOPIC, "__consumer_offsets", "__transaction_state"].map(String::from).into();
+        let ledger = self.ledger.borrow().clone();
+        let taken = Box::pin(api.backup(folder.path(), options)).await;
+        let taken = taken.unwrap_or_else(|error| panic!("{error}\n{}", world.describe()));
+        let is_of_one_moment = taken.manifest.groups.iter().all(|it| it.is_at_moment);
+        self.saved = Some(Saved { folder, is_of_one_moment, ledger });
+    }
+
+    fn on_lasting_fault(&mut self, _: NodeId, _: NodeId) {}
+
+    async fn check(&mut self, world: &mut World) {
+        self.check_all(true).await;
+        let Some(Saved { folder, is_of_one_moment, ledger }) = self.saved.take() else { return };
+        let (api, mut options) = (world.any_running().api.clone(), RestoreOptions::default());
+        let is_whole = is_of_one_moment && world.dice.per_mille(600);
+        options.replace = true;
+        options.groups.extend((!is_whole).then(|| TOPIC.to_owned()));
+        let restored = Box::pin(api.restore(folder.path(), options)).await;
+        restored.unwrap_or_else(|error| panic!("{error}\n{}", world.describe()));
+        world.note(if is_whole { "restored" } else { "topic restored" }, String::new);
+        self.ledger.borrow_mut().go_back_to(&ledger, is_whole);
+        self.check_all(is_whole).await;
+
+        for number in 0..PRODUCERS {
+            let mut producer = Producer::new(&self.kafka.shared, &self.ledger, number);
+            while producer.transaction(true).await != Some(Fate::Committed) {
+                sleep(RETRY_PAUSE).await;
+            }
+        }
+        self.check_all(is_whole).await;
+    }
+}
+
+impl Transactions {
+    /// Waits until no transaction is open. With `has_offsets`, the committed offsets must match the records.
+    async fn check_all(&self, has_offsets: bool) {
+        let (shared, mut visible) = (&self.kafka.shared, Vec::new());
+        let mut offsets = Vec::new();
+        for number in (0..PRODUCERS).filter(|_| has_offsets) {
+            offsets.push(Producer::new(shared, &self.ledger, number).stable_offset().await);
+        }
+        for partition in 0..PARTITIONS {
+            visible.push(Reader::new(shared, &self.ledger, partition).read_to_the_end().await);
+        }
+        self.ledger.borrow_mut().check(&visible, &offsets);
+    }
+}
