@@ -12,14 +12,15 @@ from uuid import UUID
 from secure_operator import KAFKA_PORT, tls
 
 NAME = "walk"
-# For a topic, a group, and the cluster.
-REFUSALS = {29, 30, 31}
+# For a topic, a group, the cluster, and a transactional id.
+REFUSALS = {29, 30, 31, 53}
 TOPIC, LITERAL, READ, ALLOW = 2, 3, 3, 3
 # Where the first fitting value would not be understood. These are the fields' names, with or without that of the call.
 VALUES: dict[str, object] = {
     "acks": -1,
     "replica_id": -1,
-    "transactional_id": None,
+    "Produce.transactional_id": None,
+    "InitProducerId.transactional_id": None,
     "SaslHandshake.mechanism": "PLAIN",
     "resource_type": TOPIC,
     "resource_pattern_type": LITERAL,

@@ -119,7 +119,7 @@ def walk_etcd() -> None:
 
 def walk_kafka() -> None:
     destroy = f"--token-file {OPERATOR}/tokens/destroy"
-    for user, grants in {"guest": [], "reader": ["read --topics", "read --groups"], "writer": ["write --topics"]}.items():
+    for user, grants in {"guest": [], "reader": ["read --topics", "read --groups"], "writer": ["write --topics", "write --transactional-ids"]}.items():
         works(f"polyraft kafka user set {user} --password-file {OPERATOR}/passwords/kafka-admin {destroy}")
         for grant in grants:
             works(f"polyraft kafka user grant {user} {grant} '' {destroy}")

@@ -623,6 +623,15 @@ groups:
           summary: 'Compaction is overdue on node {{ $labels.node }} of {{ $labels.cluster }}'
           description: 'A partition has needed a pass for {{ $value | humanizeDuration }}. Its replaced records keep their disk space.'
           runbook_url: https://runbooks.example/polyraft/PolyraftKafkaCompactionOverdue.md
+      - alert: PolyraftKafkaTransactionOpen
+        expr: polyraft_kafka_transaction_oldest_seconds > 5 and resets(polyraft_kafka_transaction_oldest_seconds[1m]) == 0
+        for: 16m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Transactions stay open on node {{ $labels.node }} of {{ $labels.cluster }}'
+          description: 'The oldest is open for {{ $value | humanizeDuration }}. Readers of committed records wait for it.'
+          runbook_url: https://runbooks.example/polyraft/PolyraftKafkaTransactionOpen.md
       - alert: PolyraftKafkaConsumerLagGrowing
         expr: consumer_group:polyraft_kafka_consumer_lag_records:growth_10m > 1000
         for: 15m

@@ -65,6 +65,21 @@ tests:
               summary: 'Compaction is overdue on node 1 of demo'
               description: 'A partition has needed a pass for 1h 2m 0s. Its replaced records keep their disk space.'
               runbook_url: 'https://runbooks.example/polyraft/PolyraftKafkaCompactionOverdue.md'
+  # PolyraftKafkaTransactionOpen: transactions of ten minutes, one after the other, do not count
+  - interval: 30s
+    input_series:
+      - {series: 'polyraft_kafka_transaction_oldest_seconds{cluster="demo", node="1"}', values: '0+30x60'}
+      - {series: 'polyraft_kafka_transaction_oldest_seconds{cluster="spare", node="1"}', values: '30+30x19 30+30x19 30+30x19'}
+    alert_rule_test:
+      - {eval_time: 16m, alertname: PolyraftKafkaTransactionOpen, exp_alerts: []}
+      - eval_time: 18m
+        alertname: PolyraftKafkaTransactionOpen
+        exp_alerts:
+          - exp_labels: {cluster: 'demo', node: '1', severity: 'warning'}
+            exp_annotations:
+              summary: 'Transactions stay open on node 1 of demo'
+              description: 'The oldest is open for 18m 0s. Readers of committed records wait for it.'
+              runbook_url: 'https://runbooks.example/polyraft/PolyraftKafkaTransactionOpen.md'
   # PolyraftKafkaConsumerLagGrowing: a lag that is large and steady, that jumps once, or that rises and falls does not count, and hides no other
   - interval: 1m
     input_series:

@@ -313,6 +313,12 @@ pub const SCENARIOS: [Scenario; 37] = [
     ),
     scenario(
         "kafka",
+        "a transaction stays open",
+        Misbehaving(&[Habit::Undecided]),
+        &["PolyraftKafkaTransactionOpen"],
+    ),
+    scenario(
+        "kafka",
         "records expire without a quorum",
         Killed(&[1, 2]),
         &["PolyraftKafkaRetentionOverdue", "PolyraftKafkaCompactionOverdue"],

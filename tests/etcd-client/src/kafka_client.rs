@@ -14,6 +14,8 @@ use tokio::net::TcpStream;
 pub const RECORDS: i32 = 50;
 const TIMEOUT_MS: i32 = 5_000;
 const SESSION_MS: i32 = 6_000;
+const TRANSACTION_MS: i32 = 40_000;
+const TRANSACTIONAL: i16 = 0x10;
 const POLL_MS: i32 = 100;
 const TOPIC_ALREADY_EXISTS: i16 = 36;
 
@@ -73,6 +75,25 @@ impl Client {
         response.take().map(i64::from_be_bytes)
     }
 
+    /// Writes a batch within a transaction that only its timeout ends. This broker must lead the partition, and coordinate `id`.
+    pub async fn begin_transaction(&mut self, id: &str, topic: &str) -> io::Result<()> {
+        self.call(10, 1, Request::default().text(id).raw(&[1])).await?;
+        let mut response =
+            self.call(22, 0, Request::default().text(id).i32(TRANSACTION_MS)).await?;
+        response.take::<4>()?;
+        succeeded(response.i16()?)?;
+        let (producer, epoch) = (i64::from_be_bytes(response.take()?), response.i16()?);
+        let mut response = self
+            .call(24, 0, Request::default().text(id).i64(producer).i16(epoch).partition(topic))
+            .await?;
+        response.take::<4>()?;
+        response.partition()?;
+        let request = Request::default().text(id).i16(-1).i32(TIMEOUT_MS).partition(topic);
+        self.call(0, 7, request.bytes(&batch_of(TRANSACTIONAL, (producer, epoch, 0))))
+            .await?
+            .partition()
+    }
+
     /// A long poll from `offset` on. The records are ignored.
     pub async fn fetch(&mut self, topic: &str, offset: i64) -> io::Result<()> {
         let request = Request::default().i32(-1).i32(POLL_MS).i32(1).i32(1 << 20).raw(&[0]);
@@ -121,9 +142,13 @@ impl Client {
 
 /// A batch of this moment, without a producer id. Each record has a value of one byte.
 pub fn batch() -> Vec<u8> {
+    batch_of(0, (-1, -1, -1))
+}
+
+fn batch_of(attributes: i16, (producer, epoch, sequence): (i64, i16, i32)) -> Vec<u8> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64;
-    let times = Request::default().i16(0).i32(RECORDS - 1).i64(now).i64(now);
-    let header = times.i64(-1).i16(-1).i32(-1).i32(RECORDS);
+    let times = Request::default().i16(attributes).i32(RECORDS - 1).i64(now).i64(now);
+    let header = times.i64(producer).i16(epoch).i32(sequence).i32(RECORDS);
     // Length, attributes, time, offset, the key, the value, no headers. Numbers are zigzag varints.
     let record = |at: u8| [16, 0, 0, 2 * at, 2, b'k', 2, b'v', 0];
     let checked = (0..RECORDS as u8).fold(header, |it, at| it.raw(&record(at))).0;

@@ -38,6 +38,8 @@ pub enum Habit {
     Lagging,
     /// Joins its group over and over, and ends no rebalance.
     Rejoining,
+    /// Leaves one transaction open.
+    Undecided,
 }
 
 /// Running clients; they end when this is dropped.
@@ -90,6 +92,15 @@ impl Habit {
                 Self::Consumer => client.commit(&member, TOPIC, end.load(Relaxed)).await?,
                 Self::Lagging => client.commit(&member, TOPIC, 0).await?,
                 Self::Rejoining => client.join(&mut member, TOPIC).await?,
+                Self::Undecided => {
+                    // One of these ids has its coordinator here.
+                    for id in 0..64 {
+                        if client.begin_transaction(&format!("{broker}-{id}"), TOPIC).await.is_ok()
+                        {
+                            return Ok(());
+                        }
+                    }
+                }
                 Self::Corrupt => {
                     let mut batch = batch();
                     *batch.last_mut().expect("it has records") ^= 1;

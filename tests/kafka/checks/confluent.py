@@ -317,5 +317,3 @@ def compaction(brokers: Brokers) -> None:
 def refusals(brokers: Brokers) -> None:
     if brokers.is_polyraft:
         refused(lambda: create(brokers, 1, {"cleanup.policy": "shred"}), "INVALID_CONFIG", "cleanup.policy")
-        producer = Producer(settings(brokers, {"transactional.id": "t"}))
-        refused(lambda: producer.init_transactions(WAIT_S), "TRANSACTIONAL_ID_AUTHORIZATION_FAILED")

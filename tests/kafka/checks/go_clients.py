@@ -18,8 +18,8 @@ STILL_KAFKA = {
     "log.index.size.max.bytes": 65536,
 }
 KAFKA_GO = "github.com/segmentio/kafka-go@v0.4.51"
-# Patterns for franz-go's tests of features that are refused: transactions, and reading `__consumer_offsets` as a topic.
-REFUSED_TESTS = ["^TestTxn", "^TestConsumeRegex$"]
+# Patterns for franz-go's tests of features that are refused: reading `__consumer_offsets` as a topic.
+REFUSED_TESTS = ["^TestConsumeRegex$"]
 
 
 def franz_go(rig: Rig) -> str:
@@ -27,7 +27,7 @@ def franz_go(rig: Rig) -> str:
 
 
 def franz_go_suite(rig: Rig) -> str:
-    """The library's own tests. They skip by themselves what needs an API that is not advertised, but for transactions."""
+    """The library's own tests. They skip by themselves what needs an API that is not advertised."""
     module = "github.com/twmb/franz-go"
     program = build(rig, "test", "-c", "-vet=off", f"{module}/pkg/kgo")
     environment = {**os.environ, "KGO_SEEDS": rig.brokers().bootstrap, "KGO_LOG_LEVEL": "none"}

@@ -242,7 +242,5 @@ def refusals(brokers: Brokers) -> None:
         return
     too_many = complaint(brokers, "TopicCommand", f"--create --topic {unique('tools')} --config min.insync.replicas=7")
     contains(too_many, "InvalidConfigurationException", "min.insync.replicas")
-    load = f"--topic {unique('tools')} --num-records 1 --record-size 1 --throughput -1"
-    contains(complaint(brokers, "ProducerPerformance", f"{load} --transactional-id t"), "TransactionalIdAuthorization")
     new_protocol = f"--topic {unique('tools')} --command-property group.protocol=consumer"
     contains(complaint(brokers, CONSUMER, new_protocol), "UnsupportedVersionException")

@@ -225,10 +225,5 @@ def follower(brokers: Brokers) -> None:
 
 
 def refusals(brokers: Brokers) -> None:
-    def begin_transactions() -> None:
-        with client(KafkaProducer, brokers, transactional_id="t") as producer:
-            producer.init_transactions()
-
     if brokers.is_polyraft:
         refused(lambda: create(brokers, 1, **{"cleanup.policy": "shred"}), "InvalidConfiguration", "cleanup.policy")
-        refused(begin_transactions, "TransactionalIdAuthorizationFailed")

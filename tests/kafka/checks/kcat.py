@@ -9,13 +9,13 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from checks.rig import CODECS, REFUSAL_S, Brokers, Rig, attempt, contains, equal, eventually, run, unique, values
+from checks.rig import CODECS, Brokers, Rig, attempt, contains, equal, eventually, run, unique, values
 from cluster import require
 
 
 def check(rig: Rig) -> str:
     version = re.findall(r"Version (\S+) .*(librdkafka \S+)", run(["kcat", "-V"]))[0]
-    steps = [metadata, codecs_and_acks, fields, offsets_by_time, commits, rebalances, follower, refusals]
+    steps = [metadata, codecs_and_acks, fields, offsets_by_time, commits, rebalances, follower]
     return f"kcat {' with '.join(version)}: {rig.run_steps(rig.brokers(), steps)}"
 
 
@@ -133,10 +133,3 @@ def follower(brokers: Brokers) -> None:
     partition(brokers, topic)
     for broker in brokers.ids:
         eventually(lambda: reads_from(broker))
-
-
-def refusals(brokers: Brokers) -> None:
-    if brokers.is_polyraft:
-        code, _, errors = attempt(command(brokers, f"-P -t {unique('kcat')} -X transactional.id=t"), "a\n", REFUSAL_S)
-        equal(code, 1)
-        require(re.search("(?i)transaction", errors), f"the refusal does not name transactions: {errors}")

@@ -17,8 +17,6 @@ from kafka.admin import NewPartitions
 
 # The tests that need what polyraft refuses. One more needs a broker before 0.10.1, and skips itself.
 LEFT_OUT = {
-    "test_transactional_producer_messages": "transactions",
-    "test_transactional_producer_offsets": "transactions",
     "test_create_describe_delete_acls": "ACLs on a broker without users",
     "test_alter_replica_log_dirs": "AlterReplicaLogDirs, but a node has one data folder",
     "test_describe_metadata_quorum": "DescribeQuorum",

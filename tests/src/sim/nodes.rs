@@ -204,7 +204,9 @@ impl Run {
                 Workload::Compaction => {
                     Box::pin(services::play::<services::Compaction>(self)).await
                 }
-                Workload::Transactions => Box::pin(services::play::<services::Transactions>(self)).await,
+                Workload::Transactions => {
+                    Box::pin(services::play::<services::Transactions>(self)).await
+                }
                 Workload::Etcd => Box::pin(services::play::<services::Etcd>(self)).await,
                 Workload::Backups => Box::pin(services::backups::play(self)).await,
                 Workload::Sessions => Box::pin(sessions::play(self)).await,

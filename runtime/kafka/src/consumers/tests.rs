@@ -379,7 +379,7 @@ async fn each_partition_of_a_commit_and_a_fetch_has_its_own_answer() {
 }
 
 #[tokio::test]
-async fn invalid_joins_and_transactions_are_refused() {
+async fn invalid_joins_and_transactional_ids_are_refused() {
     let nodes = Nodes::start(1).await;
     let Client { node, caller, .. } = &nodes.client(0).await;
     let (valid, long) = (nodes.client(0).await.join_request(), "x".repeat(NAME_BYTES_MAX + 1));
@@ -407,13 +407,10 @@ async fn invalid_joins_and_transactions_are_refused() {
         .find_coordinator(
             caller,
             3,
-            FindCoordinatorRequest { key: "t".into(), key_type: 1, ..Default::default() },
+            FindCoordinatorRequest { key: "t".repeat(513), key_type: 1, ..Default::default() },
         )
         .await;
-    assert_eq!(
-        (found.error_code, found.node_id),
-        (ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, -1)
-    );
+    assert_eq!((found.error_code, found.node_id), (ErrorCode::INVALID_REQUEST, -1));
 }
 
 #[tokio::test]

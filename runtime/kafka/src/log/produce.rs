@@ -229,8 +229,11 @@ impl Logs {
         let indexes_blocks = self.cluster.node.cluster_version() >= AppendMode::WITH_BLOCKS;
         let mode = AppendMode { may_be_first, indexes_blocks, skips_lost: self.skips_lost() };
         let submit = |batch: &[u8]| {
-            tail.long_commands
-                .submit(roll.append(batch, mode, ticket), &mut |it| open.submit(&handle, it))
+            let command = match ticket {
+                Some(ticket) => roll.append_with(ticket, batch, mode),
+                None => roll.append(batch, mode),
+            };
+            tail.long_commands.submit(command, &mut |it| open.submit(&handle, it))
         };
         let is_log_time = target.settings.log_append_time;
         let applied = match is_log_time {

@@ -146,10 +146,20 @@ impl Roll {
     }
 
     /// The command that appends a checked batch.
-    pub fn append(self, batch: &[u8], mode: AppendMode, ticket: Option<&Ticket>) -> Bytes {
-        let ticket =
-            ticket.map(|it| [vec![WITH_TICKET], it.encode_length_delimited_to_vec()].concat());
-        let mut command = ticket.unwrap_or_default();
+    pub fn append(self, batch: &[u8], mode: AppendMode) -> Bytes {
+        self.append_behind(Vec::new(), batch, mode)
+    }
+
+    /// The same within a transaction.
+    pub fn append_with(self, ticket: &Ticket, batch: &[u8], mode: AppendMode) -> Bytes {
+        self.append_behind(
+            [vec![WITH_TICKET], ticket.encode_length_delimited_to_vec()].concat(),
+            batch,
+            mode,
+        )
+    }
+
+    fn append_behind(self, mut command: Vec<u8>, batch: &[u8], mode: AppendMode) -> Bytes {
         command.reserve_exact(17 + batch.len());
         command.put_u8(mode.encode());
         command.put_u64(self.bytes);

@@ -1,5 +1,7 @@
 //! The state machine by itself, on a state in memory.
 
+mod transactions;
+
 use polyraft::testing::MemoryState;
 use polyraft::{ApplyContext, GroupId, LogIndex, State, StateMachine, Term, TopicId};
 use proptest::prelude::*;

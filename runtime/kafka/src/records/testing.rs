@@ -4,7 +4,7 @@ use bytes::{BufMut, Bytes};
 
 use super::deflater::deflate;
 pub use super::header::Codec;
-use super::header::{BatchHeader, HEADER_BYTES, MAGIC, PREFIX_BYTES, seal};
+use super::header::{BatchHeader, HEADER_BYTES, MAGIC, PREFIX_BYTES, TRANSACTIONAL_BIT, seal};
 
 /// An idempotent producer's id and epoch, and the sequence of the batch's first record.
 pub type Producer = (i64, i16, i32);
@@ -15,6 +15,16 @@ pub type Field<'a> = Option<&'a [u8]>;
 /// An uncompressed batch of records, each a timestamp and a value, without keys or headers.
 pub fn batch(producer: Option<Producer>, records: &[(i64, &[u8])]) -> Bytes {
     compressed_batch(Codec::None, producer, records)
+}
+
+/// One record within a transaction.
+pub fn transactional_batch(producer: Producer) -> Bytes {
+    let records = [(1, &b"x"[..])];
+    let header = BatchHeader {
+        attributes: TRANSACTIONAL_BIT,
+        ..header(Codec::None, Some(producer), &records)
+    };
+    assemble(&header, &payload(&records))
 }
 
 /// Like `batch`. Snappy comes in the xerial framing.

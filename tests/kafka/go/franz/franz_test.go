@@ -214,5 +214,4 @@ func TestRefusals(t *testing.T) {
 		_, err := kadm.NewClient(connect(t)).CreateTopic(ctx, 1, -1, map[string]*string{"cleanup.policy": new("shred")}, Unique())
 		return err
 	})
-	Refused(t, "TRANSACTIONAL_ID_AUTHORIZATION_FAILED", connect(t, kgo.TransactionalID("t")).BeginTransaction)
 }

@@ -253,11 +253,4 @@ func TestRefusals(t *testing.T) {
 		unknown := map[string]*string{"cleanup.policy": new("shred")}
 		return administer(t).CreateTopic(Unique(), &sarama.TopicDetail{NumPartitions: 1, ReplicationFactor: 1, ConfigEntries: unknown}, false)
 	})
-	Refused(t, sarama.ErrTransactionalIDAuthorizationFailed.Error(), func() error {
-		config := sarama.NewConfig()
-		idempotent(config)
-		config.Producer.Transaction.ID = "t"
-		_, err := sarama.NewAsyncProducer(Brokers(), config)
-		return err
-	})
 }

@@ -66,6 +66,11 @@ pub(crate) async fn disturb(scraper: &mut Scraper) {
     other.write_i32(i32::MAX).await.expect("a request's length");
     scraper.expect("a client's mistakes", &OF_MISTAKES).await;
     lag_behind(broker, scraper).await;
+    let begin = || async move {
+        Client::connect(broker).await.ok()?.begin_transaction("open", TOPIC).await.ok()
+    };
+    wait_for(DEADLINE, "an open transaction", begin).await;
+    scraper.expect("an open transaction", &["polyraft_kafka_transaction_oldest_seconds"]).await;
     produce(broker, "table", &COMPACTED).await;
     scraper.expect("replaced records", &["polyraft_kafka_compaction_removed_bytes_total"]).await;
     stall_retention(&server, broker, scraper).await;

@@ -86,9 +86,7 @@ async fn refused_batches_get_a_code_and_no_offset() {
         client.produce(1, record(&vec![0; 3 << 20])).await,
         Err(ErrorCode::MESSAGE_TOO_LARGE)
     );
-    client
-        .send(&ProduceRequest { transactional_id: Some("a".into()), ..produce(1, 0, record(b"x")) })
-        .await;
+    client.send(&produce(1, 0, crate::records::testing::transactional_batch((1, 0, 0)))).await;
     assert_eq!(client.produced().await, Err(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED));
     let inflating = compressed_batch(Codec::Zstd, None, &[(1, &vec![0; 8 << 20])]);
     assert_eq!(client.produce(1, inflating).await, Ok(0));

@@ -7,11 +7,13 @@ use super::*;
 use crate::consumers::commands::{DeleteGroup, OffsetKeys, Partitions};
 use crate::consumers::limits::OFFSET_RETENTION_MS;
 use crate::consumers::rows::StoredMember;
+use crate::participant::{End, Producer, Ticket};
 
 #[derive(Default)]
 struct Replica {
     state: MemoryState,
     time_ms: u64,
+    applied: u64,
 }
 
 fn partition(index: u32) -> PartitionId {
@@ -23,12 +25,13 @@ fn commit_of(generation: i32, indexes: impl IntoIterator<Item = u32>, offset: i6
     let offsets = indexes
         .into_iter()
         .map(|index| PartitionOffset { partition: partition(index), offset: offset.clone() });
-    Commit { generation, offsets: offsets.collect(), is_disk_full: false }
+    Commit { generation, offsets: offsets.collect(), is_disk_full: false, ticket: None }
 }
 
 impl Replica {
     fn try_apply(&mut self, command: &[u8]) -> Result<Response, ApplyError> {
-        let (group, index, term) = (GroupId::new(1), LogIndex::new(1), Term::new(1));
+        self.applied += 1;
+        let (group, index, term) = (GroupId::new(1), LogIndex::new(self.applied), Term::new(1));
         let context = ApplyContext { group, index, term, sub_index: 0, time_ms: self.time_ms };
         GroupsMachine.apply(&mut self.state, &context, command)
     }
@@ -59,6 +62,20 @@ impl Replica {
         let offsets =
             self.pages(group, Question::AllOffsets(())).into_iter().flat_map(|it| it.offsets);
         offsets.map(|it| (it.partition.index, it.offset.offset)).collect()
+    }
+
+    /// Whether it is accepted.
+    fn commit_within(&mut self, (id, number): (i64, u64), offset: i64) -> bool {
+        let ticket = Some(Ticket { producer: Producer::new(id, 0), number, ..Ticket::default() });
+        self.apply("g", Change::Commit(Commit { ticket, ..commit_of(-1, [0], offset) }))
+            .is_accepted()
+    }
+
+    fn end(&mut self, (id, number): (i64, u64), commits: bool) {
+        self.apply(
+            "",
+            Change::End(End { producer: Producer::new(id, 0), number, commits, time_ms: 0 }),
+        );
     }
 
     fn expired(&self) -> OffsetKeys {
@@ -174,4 +191,33 @@ fn a_newer_version_s_command_faults_the_replica() {
     let mut replica = Replica::default();
     assert!(matches!(replica.try_apply(b"\x7a\x00"), Err(ApplyError::Decode { .. })));
     assert!(replica.apply("", Change::Barrier(())).is_accepted());
+}
+
+#[test]
+fn the_later_commit_counts_whenever_its_transaction_ends() {
+    let mut replica = Replica::default();
+    assert!(replica.commit_within((1, 10), 1) && replica.commit_within((2, 10), 2));
+    assert_eq!(
+        (replica.offsets("g"), pending::unstable(&replica.state, "g").unwrap().len()),
+        (vec![], 1)
+    );
+    [2, 1].into_iter().for_each(|id| replica.end((id, 10), true));
+    assert_eq!(replica.offsets("g"), [(0, 2)]);
+
+    assert!(replica.commit_within((1, 11), 3));
+    replica.commit("g", commit_of(-1, [0], 4));
+    replica.end((1, 11), true);
+    assert_eq!(replica.offsets("g"), [(0, 4)]);
+}
+
+#[test]
+fn late_offsets_and_late_markers_change_nothing() {
+    let mut replica = Replica::default();
+    replica.end((1, 10), false);
+    assert!(!replica.commit_within((1, 10), 1) && replica.commit_within((1, 11), 2));
+    replica.end((1, 10), false);
+    let sweep = Change::DeleteGroup(DeleteGroup { unless_offsets: true }).of("g");
+    assert!(replica.try_apply(&sweep).is_err());
+    replica.end((1, 11), true);
+    assert_eq!(replica.offsets("g"), [(0, 2)]);
 }

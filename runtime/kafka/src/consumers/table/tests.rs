@@ -26,7 +26,7 @@ fn join_with(metadata_bytes: usize) -> Join {
 }
 
 fn commit(table: &mut Table, id: &str, bytes: usize, is_disk_full: bool) -> Option<ErrorCode> {
-    table.commit(id, OUTSIDER, vec![0; bytes].into(), is_disk_full, Instant::now()).err()
+    table.commit(id, OUTSIDER, (vec![0; bytes].into(), false), is_disk_full, Instant::now()).err()
 }
 
 #[test]

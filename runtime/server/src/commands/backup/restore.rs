@@ -185,6 +185,7 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), CommandError> {
             time(held_until_ms)
         ))?;
     }
+    warn_of_transactions(&done)?;
     if dry_run {
         return print(&plan(&done));
     }
@@ -206,6 +207,21 @@ fn add_kafkas_options(options: &mut RestoreOptions, held_until_ms: u64) {
     let versions = kinds.into_iter().chain([(CLUSTER_KIND, WITH_COMPACTION)]);
     options.state_versions.extend(versions.map(|(kind, version)| (kind.to_owned(), version)));
     options.topic_settings = Some(restored_settings);
+}
+
+fn warn_of_transactions(done: &Restored) -> Result<(), CommandError> {
+    let groups = &done.backup.manifest.groups;
+    let has = |kind| {
+        groups.iter().any(|it| PartitionName::parse(&it.name).is_some_and(|name| name.kind == kind))
+    };
+    let is_whole = done.backup.manifest.is_of_all_groups
+        && done.restored.len() + done.skipped.len() == groups.len();
+    match has(TRANSACTIONS_KIND) && !is_whole {
+        true => print(
+            "warning: only some groups are restored, so Kafka's transactions that span them may be torn\n",
+        ),
+        false => Ok(()),
+    }
 }
 
 fn check_replicas(done: &Restored) -> Result<(), CommandError> {

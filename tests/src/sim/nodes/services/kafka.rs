@@ -25,9 +25,9 @@ use polyraft_kafka::{KafkaSettings, PARTITION_KIND};
 use tokio::time::{Instant, sleep};
 
 pub use self::compaction::Compaction;
-pub use self::transactions::Transactions;
 use self::link::Link;
 use self::records::Told;
+pub use self::transactions::Transactions;
 use super::clients::{Client, Clients, RETRY_PAUSE};
 use super::tasks::Tasks;
 use super::{SETTLE_TIMEOUTS, Simulated, USERS_AGE_MAX};

@@ -84,7 +84,9 @@ impl Simulated for Transactions {
         }
         for number in 0..PARTITIONS as u8 {
             let client = Client { role: "reader", number, home: None, writes: false };
-            shared.clients.spawn(client, Reader::new(shared, &self.ledger, number.into()).run(client));
+            shared
+                .clients
+                .spawn(client, Reader::new(shared, &self.ledger, number.into()).run(client));
         }
         let registry = api.read_metadata().await.expect("every node runs");
         (0..PARTITIONS as u32).filter_map(|index| registry.partition(&topic, index)).collect()
@@ -94,9 +96,11 @@ impl Simulated for Transactions {
         if !world.dice.per_mille(200) {
             return;
         }
-        let folder = TempDir::new_in("/dev/shm").or_else(|_| TempDir::new()).expect("there is room");
+        let folder =
+            TempDir::new_in("/dev/shm").or_else(|_| TempDir::new()).expect("there is room");
         let (api, mut options) = (world.any_running().api.clone(), BackupOptions::default());
-        options.groups = [TOPIC, "__consumer_offsets", "__transaction_state"].map(String::from).into();
+        options.groups =
+            [TOPIC, "__consumer_offsets", "__transaction_state"].map(String::from).into();
         let ledger = self.ledger.borrow().clone();
         let taken = Box::pin(api.backup(folder.path(), options)).await;
         let taken = taken.unwrap_or_else(|error| panic!("{error}\n{}", world.describe()));

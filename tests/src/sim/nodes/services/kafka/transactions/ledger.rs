@@ -63,7 +63,11 @@ impl Ledger {
             self.seen((producer, offset));
         }
         for (id, it) in self.transactions.range_mut((producer, offset + 1)..(producer + 1, 0)) {
-            assert_ne!(it.fate, Fate::Committed, "the offset is {offset} after {id:?} has committed");
+            assert_ne!(
+                it.fate,
+                Fate::Committed,
+                "the offset is {offset} after {id:?} has committed"
+            );
             it.fate = Fate::Aborted;
         }
     }
@@ -84,7 +88,8 @@ impl Ledger {
     /// With the transactions that are `visible` in each partition, and each producer's offset.
     pub fn check(&mut self, visible: &[BTreeSet<Id>], offsets: &[i64]) {
         for (id, it) in self.transactions.iter_mut().filter(|(_, it)| it.fate != Fate::Torn) {
-            let found: BTreeSet<i32> = (0..).zip(visible).filter(|(_, all)| all.contains(id)).map(|(at, _)| at).collect();
+            let found: BTreeSet<i32> =
+                (0..).zip(visible).filter(|(_, all)| all.contains(id)).map(|(at, _)| at).collect();
             match it.fate {
                 Fate::Committed => assert_eq!(found, it.partitions, "the partitions of {id:?}"),
                 _ => it.fate = Fate::Aborted,
@@ -92,7 +97,11 @@ impl Ledger {
         }
         for (producer, offset) in (0..).zip(offsets) {
             let last = self.of(producer).rfind(|(_, it)| it.fate == Fate::Committed);
-            assert_eq!(last.map_or(-1, |(id, _)| id.1), *offset, "the offset of producer {producer}");
+            assert_eq!(
+                last.map_or(-1, |(id, _)| id.1),
+                *offset,
+                "the offset of producer {producer}"
+            );
         }
     }
 }

@@ -10,10 +10,14 @@ use bytes::{Bytes, BytesMut};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
 use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestTopic;
-use kafka_protocol::messages::txn_offset_commit_request::{TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic};
+use kafka_protocol::messages::txn_offset_commit_request::{
+    TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
+};
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::{Request, StrBytes};
-use kafka_protocol::records::{self, Compression, RecordBatchEncoder, RecordEncodeOptions, TimestampType};
+use kafka_protocol::records::{
+    self, Compression, RecordBatchEncoder, RecordEncodeOptions, TimestampType,
+};
 use polyraft::NodeId;
 use tokio::time::sleep;
 
@@ -106,7 +110,11 @@ impl Producer {
             let old = self.identity.take();
             self.init().await?;
             let new = std::mem::replace(&mut self.identity, old);
-            assert_eq!(self.end(true).await, None, "{id:?} commits after its producer was replaced");
+            assert_eq!(
+                self.end(true).await,
+                None,
+                "{id:?} commits after its producer was replaced"
+            );
             self.identity = new;
             return None;
         }
@@ -114,7 +122,8 @@ impl Producer {
             self.ledger.borrow_mut().set(id, Fate::Unknown);
         } else if self.at_times(3) {
             let request = self.produce_request(id, partitions[0]);
-            let (version, link) = (self.produce_version(), &mut self.leaders[partitions[0] as usize]);
+            let (version, link) =
+                (self.produce_version(), &mut self.leaders[partitions[0] as usize]);
             link.send(version, &request);
             link.abandon();
             self.has_lost_request = true;
@@ -131,11 +140,18 @@ impl Producer {
     }
 
     /// Asks a coordinator until the answer is final.
-    async fn ask<R: Request>(&mut self, of: usize, (version, request): (i16, &R), code: impl Fn(&R::Response) -> i16) -> R::Response {
+    async fn ask<R: Request>(
+        &mut self,
+        of: usize,
+        (version, request): (i16, &R),
+        code: impl Fn(&R::Response) -> i16,
+    ) -> R::Response {
         loop {
             let link = &mut self.coordinators[of];
             if !link.is_routed {
-                let find = FindCoordinatorRequest::default().with_key(self.name.clone()).with_key_type(of as i8);
+                let find = FindCoordinatorRequest::default()
+                    .with_key(self.name.clone())
+                    .with_key_type(of as i8);
                 if let Some(found) = link.call(3, &find).await.filter(|it| it.error_code == 0) {
                     link.go_to(NodeId::new(found.node_id.0 as u64));
                 }
@@ -155,7 +171,10 @@ impl Producer {
     fn heed(&self, code: i16) -> Option<()> {
         use ResponseError::*;
         let Some(error) = ResponseError::try_from_code(code) else { return Some(()) };
-        let is_expected = matches!(error, ProducerFenced | InvalidProducerEpoch | InvalidProducerIdMapping | InvalidTxnState);
+        let is_expected = matches!(
+            error,
+            ProducerFenced | InvalidProducerEpoch | InvalidProducerIdMapping | InvalidTxnState
+        );
         assert!(is_expected, "producer {} is told {error:?}", self.number);
         None
     }
@@ -175,14 +194,21 @@ impl Producer {
     }
 
     fn begin_epoch(&mut self, identity: (i64, i16)) {
-        (self.identity, self.sequences, self.has_lost_request) = (Some(identity), Default::default(), false);
+        (self.identity, self.sequences, self.has_lost_request) =
+            (Some(identity), Default::default(), false);
     }
 
     /// Waits until the group's offset is in no open transaction.
     pub async fn stable_offset(&mut self) -> i64 {
-        let topics = vec![OffsetFetchRequestTopic::default().with_name(topic()).with_partition_indexes(vec![0])];
-        let request = OffsetFetchRequest::default().with_group_id(self.name.clone().into()).with_topics(Some(topics));
-        let code = |it: &OffsetFetchResponse| it.topics.first().map_or(it.error_code, |it| it.partitions[0].error_code);
+        let topics = vec![
+            OffsetFetchRequestTopic::default().with_name(topic()).with_partition_indexes(vec![0]),
+        ];
+        let request = OffsetFetchRequest::default()
+            .with_group_id(self.name.clone().into())
+            .with_topics(Some(topics));
+        let code = |it: &OffsetFetchResponse| {
+            it.topics.first().map_or(it.error_code, |it| it.partitions[0].error_code)
+        };
         let answer = self.ask(OF_GROUP, (7, &request.with_require_stable(true)), code).await;
         assert_eq!(code(&answer), 0, "{answer:?}");
         let offset = answer.topics[0].partitions[0].committed_offset;
@@ -198,43 +224,54 @@ impl Producer {
     fn produce_request(&self, (number, transaction): Id, partition: i32) -> ProduceRequest {
         let (producer_id, producer_epoch) = self.identity.expect("it has one");
         let value = Bytes::from([&[number][..], &transaction.to_be_bytes()].concat());
-        let records = [(0, value.clone()), (1, value.slice(..1))].map(|(offset, key)| records::Record {
-            transactional: true,
-            control: false,
-            delete_horizon: false,
-            partition_leader_epoch: -1,
-            producer_id,
-            producer_epoch,
-            timestamp_type: TimestampType::Creation,
-            offset,
-            sequence: self.sequences[partition as usize] + offset as i32,
-            timestamp: 1,
-            key: Some(key),
-            value: Some(value.clone()),
-            headers: Default::default(),
-        });
-        let (options, mut batch) = (RecordEncodeOptions { version: 2, compression: Compression::None }, BytesMut::new());
+        let records =
+            [(0, value.clone()), (1, value.slice(..1))].map(|(offset, key)| records::Record {
+                transactional: true,
+                control: false,
+                delete_horizon: false,
+                partition_leader_epoch: -1,
+                producer_id,
+                producer_epoch,
+                timestamp_type: TimestampType::Creation,
+                offset,
+                sequence: self.sequences[partition as usize] + offset as i32,
+                timestamp: 1,
+                key: Some(key),
+                value: Some(value.clone()),
+                headers: Default::default(),
+            });
+        let (options, mut batch) =
+            (RecordEncodeOptions { version: 2, compression: Compression::None }, BytesMut::new());
         RecordBatchEncoder::encode(&mut batch, &records, &options).expect("it is valid");
-        producer::request(partition, batch.into()).with_transactional_id(Some(self.name.clone().into()))
+        producer::request(partition, batch.into())
+            .with_transactional_id(Some(self.name.clone().into()))
     }
 
     async fn produce(&mut self, id: Id, partition: i32) -> Option<()> {
         if self.is_older() {
             let (producer_id, epoch) = self.identity?;
-            let topics = vec![AddPartitionsToTxnTopic::default().with_name(topic()).with_partitions(vec![partition])];
+            let topics = vec![
+                AddPartitionsToTxnTopic::default()
+                    .with_name(topic())
+                    .with_partitions(vec![partition]),
+            ];
             let request = AddPartitionsToTxnRequest::default()
                 .with_v3_and_below_transactional_id(self.name.clone().into())
                 .with_v3_and_below_producer_id(producer_id.into())
                 .with_v3_and_below_producer_epoch(epoch)
                 .with_v3_and_below_topics(topics);
-            let code = |it: &AddPartitionsToTxnResponse| it.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code;
+            let code = |it: &AddPartitionsToTxnResponse| {
+                it.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
+            };
             let answer = self.ask(OF_TRANSACTION, (3, &request), code).await;
             self.heed(code(&answer))?;
         }
         let (request, version) = (self.produce_request(id, partition), self.produce_version());
         loop {
             let link = &mut self.leaders[partition as usize];
-            if link.find_leader(partition).await.is_some() && let Some(answer) = link.call(version, &request).await {
+            if link.find_leader(partition).await.is_some()
+                && let Some(answer) = link.call(version, &request).await
+            {
                 let code = answer.responses[0].partition_responses[0].error_code;
                 assert_ne!(code, BEHIND, "{id:?} has one batch under way");
                 if !is_retried(code) {
@@ -258,15 +295,21 @@ impl Producer {
             let answer = self.ask(OF_TRANSACTION, (3, &request), |it| it.error_code).await;
             self.heed(answer.error_code)?;
         }
-        let partitions = vec![TxnOffsetCommitRequestPartition::default().with_committed_offset(offset)];
+        let partitions =
+            vec![TxnOffsetCommitRequestPartition::default().with_committed_offset(offset)];
         let request = TxnOffsetCommitRequest::default()
             .with_transactional_id(name.clone().into())
             .with_group_id(name.into())
             .with_producer_id(producer_id.into())
             .with_producer_epoch(epoch)
-            .with_topics(vec![TxnOffsetCommitRequestTopic::default().with_name(topic()).with_partitions(partitions)]);
+            .with_topics(vec![
+                TxnOffsetCommitRequestTopic::default()
+                    .with_name(topic())
+                    .with_partitions(partitions),
+            ]);
         let code = |it: &TxnOffsetCommitResponse| it.topics[0].partitions[0].error_code;
-        let answer = self.ask(OF_GROUP, (if self.is_older() { 3 } else { 5 }, &request), code).await;
+        let answer =
+            self.ask(OF_GROUP, (if self.is_older() { 3 } else { 5 }, &request), code).await;
         self.heed(code(&answer))
     }
 

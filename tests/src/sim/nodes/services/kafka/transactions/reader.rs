@@ -72,13 +72,28 @@ impl Reader {
 
     async fn fetch(&mut self, reading: &mut Reading) -> Option<()> {
         self.link.find_leader(self.partition).await?;
-        let asked = FetchPartition::default().with_partition(self.partition).with_fetch_offset(reading.position);
-        let partitions = vec![asked.with_partition_max_bytes(1 << (10 + self.shared.clients.below(6)))];
+        let asked = FetchPartition::default()
+            .with_partition(self.partition)
+            .with_fetch_offset(reading.position);
+        let partitions =
+            vec![asked.with_partition_max_bytes(1 << (10 + self.shared.clients.below(6)))];
         let topics = vec![FetchTopic::default().with_topic(topic()).with_partitions(partitions)];
-        let request = FetchRequest::default().with_max_wait_ms(300).with_min_bytes(1).with_isolation_level(1);
-        let answer = self.link.call(12, &request.with_topics(topics)).await?.responses.remove(0).partitions.remove(0);
+        let request =
+            FetchRequest::default().with_max_wait_ms(300).with_min_bytes(1).with_isolation_level(1);
+        let answer = self
+            .link
+            .call(12, &request.with_topics(topics))
+            .await?
+            .responses
+            .remove(0)
+            .partitions
+            .remove(0);
         if answer.error_code != 0 {
-            assert!(is_retried(answer.error_code), "a fetch at {} fails: {answer:?}", reading.position);
+            assert!(
+                is_retried(answer.error_code),
+                "a fetch at {} fails: {answer:?}",
+                reading.position
+            );
             self.link.is_routed = false;
             return None;
         }
@@ -90,14 +105,22 @@ impl Reader {
 impl Reading {
     /// Skips aborted records as Kafka's clients do.
     fn take(&mut self, answer: PartitionData, ledger: &mut Ledger) {
-        (self.stable, self.end) = (self.stable.max(answer.last_stable_offset), self.end.max(answer.high_watermark));
-        let (mut data, mut aborts) = (answer.records.unwrap_or_default(), answer.aborted_transactions.unwrap_or_default());
+        (self.stable, self.end) =
+            (self.stable.max(answer.last_stable_offset), self.end.max(answer.high_watermark));
+        let (mut data, mut aborts) =
+            (answer.records.unwrap_or_default(), answer.aborted_transactions.unwrap_or_default());
         let mut aborting = BTreeSet::new();
         while data.has_remaining() {
-            self.position = (&data[..]).get_i64() + i64::from((&data[LAST_DELTA_AT..]).get_i32()) + 1;
-            aborting.extend(aborts.extract_if(.., |it| it.first_offset < self.position).map(|it| it.producer_id.0));
+            self.position =
+                (&data[..]).get_i64() + i64::from((&data[LAST_DELTA_AT..]).get_i32()) + 1;
+            aborting.extend(
+                aborts
+                    .extract_if(.., |it| it.first_offset < self.position)
+                    .map(|it| it.producer_id.0),
+            );
             for record in RecordBatchDecoder::decode(&mut data).expect("a valid batch").records {
-                let (key, value) = (record.key.unwrap_or_default(), record.value.unwrap_or_default());
+                let (key, value) =
+                    (record.key.unwrap_or_default(), record.value.unwrap_or_default());
                 if record.control && key == [0; 4][..] {
                     aborting.remove(&record.producer_id);
                 } else if !record.control && !aborting.contains(&record.producer_id) {
