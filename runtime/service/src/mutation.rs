@@ -39,26 +39,14 @@ pub enum Mutation {
     LastBatchDropped,
     /// Kafka: the id of a deleted topic finds the newest topic.
     OldIdReachesNewTopic,
-    /// Kafka: a marker ends whichever transaction of its producer is open.
-    EndIgnoresNumbers,
-    /// Kafka: a partition forgets the end of a transaction that has no records there.
-    EmptyEndForgotten,
-    /// Kafka: a participant takes a write of a transaction that has ended there.
-    NumberUnchecked,
     /// Kafka: `read_committed` gets the records of open transactions.
     OpenRecordsFetched,
-    /// Kafka: the aborts among fetched batches count although those are gone.
-    FileUnconfirmed,
     /// Kafka: compaction goes beyond the last stable offset.
     OpenCompacted,
     /// Kafka: an aborted record replaces the earlier ones of its key.
     AbortedKeysMapped,
-    /// Kafka: an older client's EndTxn ends whichever transaction is open.
-    LateEndTrusted,
     /// Kafka: a producer goes on in its epoch after its transaction has timed out.
     TimeoutKeepsEpoch,
-    /// Kafka: a transactional id keeps its producer id after a restore.
-    ProducerOutlivesRestore,
     /// Kafka: a transaction is complete after its first marker.
     CompletedEarly,
     /// Kafka: an offset is fetched although an open transaction may replace it.

@@ -7,7 +7,6 @@ use std::ops::Bound::{Excluded, Included};
 use std::ops::Range;
 
 use polyraft::{ApplyError, State};
-use polyraft_service::mutation::Mutation;
 use prost::Message;
 
 use super::rows::{self, ABORTS, Segment};
@@ -94,7 +93,7 @@ impl AbortsQuery {
     ) -> Result<Aborts, ApplyError> {
         let is_stored =
             segment.is_some_and(|it| it.file() == self.file && it.front <= self.position);
-        if !(is_stored && self.to <= stable || Mutation::FileUnconfirmed.is_on()) {
+        if !is_stored || self.to > stable {
             return Ok(Aborts::default());
         }
         let mut found = Vec::new();

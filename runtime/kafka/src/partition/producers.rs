@@ -111,9 +111,8 @@ pub fn admit(
         _ => Verdict::Refuse(ErrorCode::UNKNOWN_PRODUCER_ID),
     };
     let has_ended = number.zip(known.as_ref()).is_some_and(|(number, it)| number <= it.ended);
-    let is_late = has_ended && !Mutation::NumberUnchecked.is_on();
     let verdict =
-        match (verdict, is_late.then_some(ErrorCode::CONCURRENT_TRANSACTIONS).or(objection)) {
+        match (verdict, has_ended.then_some(ErrorCode::CONCURRENT_TRANSACTIONS).or(objection)) {
             (Verdict::Append, Some(code)) => Verdict::Refuse(code),
             (verdict, _) => verdict,
         };

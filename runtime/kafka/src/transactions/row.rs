@@ -148,9 +148,7 @@ impl Row {
         };
         self.check(producer)?;
         match self.phase() {
-            Phase::Open if self.number > number_max && !Mutation::LateEndTrusted.is_on() => {
-                Err(AMBIGUOUS)
-            }
+            Phase::Open if self.number > number_max => Err(AMBIGUOUS),
             Phase::Open => {
                 self.conclude(producer, commits, at);
                 Ok(())

@@ -89,3 +89,13 @@ fn a_transaction_has_a_bounded_number_of_participants() {
     assert_eq!(row.add(add(producer, PARTICIPANTS_MAX + 1), AT), Err(ErrorCode::POLICY_VIOLATION));
     assert_eq!(row.add(add(producer, PARTICIPANTS_MAX), AT), Ok(()));
 }
+
+#[test]
+fn a_restore_fences_the_producer_and_its_successor_gets_another_id() {
+    let (mut row, old) = open(0);
+    row.is_outdated = true;
+    assert_eq!(row.decide(decide(old, true), AT), Err(ErrorCode::PRODUCER_FENCED));
+    assert_eq!(row.init(init(None), AT), Err(ErrorCode::CONCURRENT_TRANSACTIONS));
+    row.complete(row.number);
+    assert_eq!((row.init(init(None), WITH_SPARE), row.producer), (Ok(()), Producer::new(8, 0)));
+}

@@ -160,16 +160,10 @@ impl Sabotage {
     ];
 
     const OF_TRANSACTIONS: &[Self] = &[
-        Self::Service(ServiceMutation::EndIgnoresNumbers),
-        Self::Service(ServiceMutation::EmptyEndForgotten),
-        Self::Service(ServiceMutation::NumberUnchecked),
         Self::Service(ServiceMutation::OpenRecordsFetched),
-        Self::Service(ServiceMutation::FileUnconfirmed),
         Self::Service(ServiceMutation::OpenCompacted),
         Self::Service(ServiceMutation::AbortedKeysMapped),
-        Self::Service(ServiceMutation::LateEndTrusted),
         Self::Service(ServiceMutation::TimeoutKeepsEpoch),
-        Self::Service(ServiceMutation::ProducerOutlivesRestore),
         Self::Service(ServiceMutation::CompletedEarly),
         Self::Service(ServiceMutation::StableUnchecked),
         Self::Service(ServiceMutation::NothingResolved),

@@ -14,7 +14,6 @@ use std::ops::Bound::{Excluded, Included};
 
 use bytes::Bytes;
 use polyraft::{ApplyContext, ApplyError, State};
-use polyraft_service::mutation::Mutation;
 use prost::Message;
 
 use super::{Scan, decode, head, put, scan};
@@ -116,8 +115,7 @@ pub fn add(
     let (open_key, pending_key) = (key(OPEN, producer_id), pending_key(group, producer_id));
     let (open, ended) =
         (get::<OpenTransaction>(state, &open_key)?, get::<Ended>(state, &key(ENDED, producer_id))?);
-    let has_ended =
-        ended.is_some_and(|it| ticket.number <= it.number) && !Mutation::NumberUnchecked.is_on();
+    let has_ended = ended.is_some_and(|it| ticket.number <= it.number);
     let mut counts: Counts = get(state, COUNTS)?.unwrap_or_default();
     counts.open += u64::from(open.is_none());
     // The retry asks the coordinator.
@@ -161,7 +159,7 @@ pub fn end(state: &mut dyn State, end: &End, now_ms: u64) -> Result<(), ApplyErr
         (get::<OpenTransaction>(state, &open_key)?, get::<Ended>(state, &ended_key)?);
     let is_old = ended.is_some_and(|it| end.number <= it.number)
         || open.as_ref().is_some_and(|it| end.number < it.ticket.number);
-    if is_old && !Mutation::EndIgnoresNumbers.is_on() {
+    if is_old {
         return Ok(());
     }
     let mut counts: Counts = get(state, COUNTS)?.unwrap_or_default();

@@ -5,7 +5,6 @@
 use std::collections::BTreeSet;
 
 use polyraft::{ApplyContext, ApplyError, State};
-use polyraft_service::mutation::Mutation;
 
 use super::PartitionMachine;
 use crate::participant::{End, OPEN_MAX, Ticket};
@@ -69,16 +68,12 @@ impl PartitionMachine {
     ) -> Result<Outcome, ApplyError> {
         let producer_id = end.producer.id;
         let open_number = self.tail.open().of(producer_id).map(|it| it.ticket.number);
-        let is_numbered = !Mutation::EndIgnoresNumbers.is_on();
-        if is_numbered && open_number > Some(end.number)
-            || open_number.is_none() && Mutation::EmptyEndForgotten.is_on()
+        if open_number > Some(end.number)
             || !producers::end(state, &mut self.head, &end, (&self.tail, at.time_ms))?
-                && is_numbered
         {
             return Ok(Outcome::default());
         }
-        let commits =
-            end.commits && open_number.is_none_or(|open| open == end.number || !is_numbered);
+        let commits = end.commits && open_number.is_none_or(|open| open == end.number);
         self.head.end = self.head.end.max(self.lost_until);
         let open = self.tail.open().remove(producer_id);
         self.open_from = self.tail.open().first_offset();

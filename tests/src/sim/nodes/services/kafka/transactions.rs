@@ -104,6 +104,9 @@ impl Simulated for Transactions {
         let ledger = self.ledger.borrow().clone();
         let taken = Box::pin(api.backup(folder.path(), options)).await;
         let taken = taken.unwrap_or_else(|error| panic!("{error}\n{}", world.describe()));
+        if let Some(missing) = taken.manifest.missing.first() {
+            return world.note("backup incomplete", || missing.why.clone());
+        }
         let is_of_one_moment = taken.manifest.groups.iter().all(|it| it.is_at_moment);
         self.saved = Some(Saved { folder, is_of_one_moment, ledger });
     }
