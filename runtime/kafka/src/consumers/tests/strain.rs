@@ -39,7 +39,7 @@ async fn deletions_of_one_request_share_entries() {
     for id in &groups_names {
         let command = crate::consumers::commands::Change::Commit(Default::default()).of(id);
         let now = std::time::Instant::now();
-        coordinator.with(|table| table.commit(id, outsider, command, false, now)).unwrap();
+        coordinator.with(|table| table.commit(id, outsider, (command, false), false, now)).unwrap();
     }
     let before = client.partition().status().last.get();
     let request = DeleteGroupsRequest { groups_names };
