@@ -102,5 +102,6 @@ find /etc/polyraft /var/lib/polyraft "$BACKUPS" -mindepth 1 -delete
 echo '127.0.0.1 localhost db-1' >/etc/hosts
 polyraft init shop db-1 >/dev/null
 tar -c -C shop/node-1 . | tar -x -C /etc/polyraft --no-same-owner
+touch /var/lib/polyraft/serve-alone
 start_node --cacert shop/operator/ca.pem https://db-1:2381/readyz
 back_up shop
