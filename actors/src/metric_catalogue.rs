@@ -358,7 +358,7 @@ table! {
     Gauge "polyraft_cluster_nodes_down" Count [] None "a node that was added and has not joined"
         => "Nodes of the cluster that no node is connected to, as of this node's last survey.";
     Gauge "polyraft_cluster_version" Count [] None "a start"
-        => "The cluster version: 15 once every node has run this release, unless it is held.";
+        => "The cluster version: 16 once every node has run this release, unless it is held.";
     Counter "polyraft_compactions_total" Count [] None "load that outgrows the kept tail"
         => "Log compactions, of all groups.";
     Counter "polyraft_comparisons_total" Count [] None "a comparison of replicas"

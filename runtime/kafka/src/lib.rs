@@ -1,10 +1,8 @@
 //! Kafka's protocol as a service of a polyraft server.
 //!
 //! ```text
-//! service → connection ─┬→ log ───────┬→ partition → records → protocol
-//!                       ├→ consumers ─┤
-//!                       ├→ transactions
-//!                       └→ admin ─────┴→ cluster → security
+//! service → connection ─┬→ log ───┬→ transactions → consumers ─┬→ partition → records → protocol
+//!                       └→ admin ─┘                            └→ cluster → security
 //! ```
 //!
 //! This crate is internal to `polyraft-server`, which re-exports the stable part. It uses only the public API of `polyraft`.

@@ -29,7 +29,7 @@ pub struct Ticket {
     pub number: u64,
 }
 
-/// Ends a transaction in one participant. A repetition does nothing.
+/// Ends a transaction in one participant. A repetition does nothing, and only its answer is empty.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct End {
     /// Earlier epochs are fenced from now on.

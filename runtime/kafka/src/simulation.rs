@@ -1,9 +1,11 @@
 //! The service without a host or sockets, for the simulator; and its decoders, for tests/fuzz.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
-use polyraft::{GroupSpec, Node, StateMachine};
+use polyraft::{GroupId, GroupSpec, Node, StateMachine};
 use polyraft_service::listener::Connection;
 
 use crate::cluster::{
@@ -11,13 +13,13 @@ use crate::cluster::{
 };
 use crate::connection::Server;
 use crate::consumers::GroupsMachine;
-use crate::partition::{LongCommands, Tails};
+use crate::partition::{LongCommands, Tails, end_command};
 pub use crate::protocol::fuzzing::decode_any;
 use crate::records::{self, Rules};
 use crate::security::{Grant, Right, Scope, UserChange, UserSetup};
 use crate::service::{Task, partition_machine, run_duties, run_server};
 use crate::settings::KafkaSettings;
-use crate::transactions::TransactionsMachine;
+use crate::transactions::{Resolver, Transactions, TransactionsMachine};
 use crate::user_routes::change;
 
 /// The state machines of one run of a node.
@@ -29,6 +31,7 @@ pub struct Machines(Arc<Tails>);
 pub struct Broker {
     cluster: Arc<Cluster>,
     server: Option<Arc<Server>>,
+    resolver: Arc<Resolver>,
 }
 
 impl Machines {
@@ -59,8 +62,21 @@ impl Broker {
     ) -> Self {
         let has_listener = advertised.is_some();
         let cluster = Cluster::new(node, settings, advertised);
-        run_duties(&cluster, &tails, &mut spawn);
-        Self { server: has_listener.then(|| run_server(cluster.clone(), tails, spawn)), cluster }
+        let resolver = run_duties(&cluster, &tails, &mut spawn);
+        let server = has_listener.then(|| run_server(cluster.clone(), tails, spawn));
+        Self { cluster, server, resolver }
+    }
+
+    /// How often a participant here has ended a transaction that its coordinator did not have open.
+    pub fn resolved(&self) -> u64 {
+        self.resolver.ended.load(Ordering::Relaxed)
+    }
+
+    /// Proposes the marker of an id's last transaction to a partition once more after `delay`, as a deposed coordinator may.
+    pub async fn repeat_marker(&self, id: &str, partition: GroupId, delay: Duration) -> Option<()> {
+        let end = Transactions::new(self.cluster.clone()).last_end(id).await?;
+        tokio::time::sleep(delay).await;
+        self.cluster.node.group_by_id(partition)?.propose(end_command(&end)).await.ok().map(drop)
     }
 
     /// The task that serves a connection; `None` without a listener.

@@ -104,9 +104,9 @@ pub struct RestoreOptions {
     /// By kind, [settings](crate::TopicConfig::settings) that restored topics get before they serve. Below cluster version 13, a
     /// topic that exists does not get them. Where it has a greater number, it keeps that.
     pub settings: BTreeMap<String, BTreeMap<String, String>>,
-    /// By kind, the cluster version that has last changed its state. If the backup's cluster had that version, this one needs it too:
+    /// By kind, the cluster versions that have changed its state. This cluster needs each that the backup's cluster had:
     /// an earlier release would misread the state.
-    pub state_versions: BTreeMap<String, u32>,
+    pub state_versions: BTreeMap<String, Vec<u32>>,
     /// More of those settings, for a service whose topics inherit some from their cluster.
     pub topic_settings: Option<TopicSettingsHook>,
     /// Needed if the backup is encrypted.

@@ -1,8 +1,9 @@
 //! Mutations: deliberate bugs of the services, which the simulator must catch.
 //!
-//! Without the feature `mutations` every switch is off at compile time.
+//! Without the feature `mutations` every switch is off at compile time, and [`may_pause`] does nothing.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::time::Duration;
 
 /// One bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,6 +54,28 @@ pub enum Mutation {
     StableUnchecked,
     /// Kafka: a participant never asks about a transaction that stays open.
     NothingResolved,
+    /// Kafka: a marker replaces the records that have its key.
+    MarkersAreKeys,
+    /// Kafka: an abort is overlooked if its marker is beyond the batches that were read.
+    LaterAbortsForgotten,
+    /// Kafka: the aborts of batches count although their file has been replaced since.
+    FileUnconfirmed,
+    /// Kafka: a marker ends whichever transaction of its producer is open.
+    EndIgnoresNumbers,
+    /// Kafka: a late EndTxn of an older client ends the next transaction.
+    NoConnectionGuard,
+    /// Kafka: a producer keeps its id after its coordinator is restored.
+    ProducerIdKept,
+    /// Kafka: a batch is appended although its transaction has ended since the coordinator was asked.
+    NumberUnchecked,
+    /// Kafka: a partition forgets the end of a transaction that has written nothing there.
+    EmptyEndForgotten,
+    /// Kafka: a transaction times out only by the time in its entry.
+    TimeoutByLogTime,
+    /// Kafka: a backup leaves the coordinators of transactions out.
+    CoordinatorsLeftOut,
+    /// Kafka: a restore aborts the transactions that were decided.
+    DecidedAborted,
     /// etcd: a node that leads again goes on with the deadlines that its leases had.
     LeaseTermIgnored,
     /// etcd: a watcher that is one revision behind does not catch up.
@@ -65,6 +88,25 @@ pub enum Mutation {
 
 thread_local! {
     static ON: Cell<Option<Mutation>> = const { Cell::new(None) };
+    static PAUSES: RefCell<Option<Pauses>> = const { RefCell::new(None) };
+}
+
+/// Gives the length of each pause, if there is to be one.
+pub type Pauses = Box<dyn Fn() -> Option<Duration>>;
+
+/// Marks a gap between two steps, which the simulator widens so that other tasks come between.
+pub async fn may_pause() {
+    if cfg!(feature = "mutations")
+        && let Some(pause) = PAUSES.with_borrow(|pauses| pauses.as_ref()?())
+    {
+        tokio::time::sleep(pause).await;
+    }
+}
+
+/// Decides about [`may_pause`] on the current thread.
+#[cfg(feature = "mutations")]
+pub fn set_pauses(pauses: Option<Pauses>) {
+    PAUSES.set(pauses);
 }
 
 impl Mutation {

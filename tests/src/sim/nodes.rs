@@ -216,6 +216,7 @@ impl Run {
         let report = catch_unwind(AssertUnwindSafe(|| simulate(play))).unwrap_or_else(panicked);
         Mutation::set(None);
         ServiceMutation::set(None);
+        polyraft_service::mutation::set_pauses(None);
         let panic = PANICS.take().and_then(|panics| panics.into_iter().next());
         Report { failure: panic.or(report.failure), ..report }
     }

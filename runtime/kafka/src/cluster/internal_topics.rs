@@ -7,7 +7,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{
     CLUSTER_KIND, CLUSTER_TOPIC, CLUSTER_VERSION, Cluster, GROUPS_KIND, Shared, TRANSACTIONS_KIND,
-    Unavailable,
+    TRANSACTIONS_PARTITIONS, Unavailable,
 };
 
 /// Longest that a caller waits for an internal topic.
@@ -35,7 +35,7 @@ const GROUPS: Internal = Internal { name: "__consumer_offsets", kind: GROUPS_KIN
 const TRANSACTIONS: Internal = Internal {
     name: "__transaction_state",
     kind: TRANSACTIONS_KIND,
-    partitions: crate::transactions::PARTITIONS,
+    partitions: TRANSACTIONS_PARTITIONS,
 };
 
 /// Their names.

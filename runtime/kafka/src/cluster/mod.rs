@@ -48,6 +48,8 @@ pub const PARTITION_KIND: &str = "kafka";
 pub const GROUPS_KIND: &str = "kafka-groups";
 /// The kind of the one whose partitions coordinate transactions.
 pub const TRANSACTIONS_KIND: &str = "kafka-transactions";
+/// Its partitions. Stored ids depend on it.
+pub const TRANSACTIONS_PARTITIONS: u32 = 16;
 /// The cluster version from which every node has transactions.
 pub const WITH_TRANSACTIONS: u32 = 16;
 /// The cluster version from which every node has this service.

@@ -33,7 +33,9 @@ impl Filter {
         for (at, header) in batches(data).filter(|(_, it)| it.last_offset() >= *dirty_from) {
             // Markers become ripe as tombstones do.
             checkpoint.has_tombstones |= header.is_marker();
-            if header.is_marker() || aborts.has(&header) && !Mutation::AbortedKeysMapped.is_on() {
+            if header.is_marker() && !Mutation::MarkersAreKeys.is_on()
+                || aborts.has(&header) && !Mutation::AbortedKeysMapped.is_on()
+            {
                 continue;
             }
             let note = |Keyed { offset, key, is_tombstone }: Keyed<'_>| {

@@ -32,7 +32,7 @@ use crate::protocol::{
     encode_response,
 };
 use crate::security::{Caller, Session};
-use crate::transactions::{LateEnds, Transactions};
+use crate::transactions::{self, LateEnds, Transactions};
 
 /// Delays the answer to a wrong password.
 const REFUSAL_PAUSE: Duration = Duration::from_millis(100);
@@ -363,7 +363,7 @@ fn handle(
         lookups {
             Metadata => admin::metadata, logs.cluster;
             DescribeCluster => admin::describe_cluster, logs.cluster;
-            FindCoordinator => Groups::find_coordinator, coordinators;
+            FindCoordinator => admin::find_coordinator, logs.cluster;
             InitProducerId => Transactions::init_producer_id, logs.transactions;
         }
         changes {
@@ -389,7 +389,7 @@ fn handle(
         Heartbeat => Groups::heartbeat, coordinators;
         LeaveGroup => Groups::leave_group, coordinators;
         OffsetCommit => Groups::offset_commit, coordinators;
-        TxnOffsetCommit => Groups::txn_offset_commit, coordinators;
+        TxnOffsetCommit => transactions::txn_offset_commit, coordinators;
         DescribeProducers => Logs::describe_producers, logs;
         DescribeTransactions => Transactions::describe_transactions, logs.transactions;
         ListTransactions => Transactions::list_transactions, logs.transactions;

@@ -15,6 +15,7 @@ use std::time::Duration;
 use polyraft::{Registry, Topic};
 use tokio::time::timeout;
 
+pub use self::commit::refuse_offsets;
 use super::coordinator::Coordinator;
 use super::coordinators::{Coordinators, checked_partition_of};
 use super::rows::PartitionId;

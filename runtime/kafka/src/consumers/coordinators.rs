@@ -30,7 +30,7 @@ const LOAD_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The consumer groups of one node.
 pub struct Coordinators {
-    pub(super) cluster: Arc<Cluster>,
+    pub(crate) cluster: Arc<Cluster>,
     /// By partition.
     loaded: [watch::Sender<Option<Arc<Coordinator>>>; PARTITIONS as usize],
     is_wanted: Notify,

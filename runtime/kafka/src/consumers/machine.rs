@@ -45,7 +45,10 @@ impl StateMachine for GroupsMachine {
             Change::DeleteOffsets(list) => delete_offsets(state, &group, &list.partitions)?,
             Change::DeleteGroup(how) => delete_group(state, &group, how.unless_offsets)?,
             Change::Expire(list) => expire(state, &list.keys, now_ms)?,
-            Change::End(end) => pending::end(state, &end, now_ms)?,
+            Change::End(end) => {
+                let is_new = pending::end(state, &end, now_ms)?;
+                return Ok(Response::Accepted(is_new.encode_to_vec().into()));
+            }
         }
         Ok(Response::Accepted(Bytes::new()))
     }

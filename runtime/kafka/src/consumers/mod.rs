@@ -24,6 +24,8 @@ mod table;
 mod tests;
 mod transactions;
 
-pub use self::coordinators::Coordinators;
+pub use self::calls::refuse_offsets;
+pub use self::coordinators::{Coordinators, checked_partition_of};
+pub use self::limits::NAME_BYTES_MAX;
 pub use self::machine::GroupsMachine;
 pub use self::transactions::{end_command, open_transactions, participant_of};

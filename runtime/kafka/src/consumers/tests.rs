@@ -13,6 +13,7 @@ use super::coordinators::partition_of;
 use super::lag::Lags;
 use super::limits::{NAME_BYTES_MAX, OFFSET_METADATA_BYTES_MAX, PARTITIONS};
 use super::{Coordinators, GroupsMachine, sweep};
+use crate::admin::find_coordinator;
 use crate::cluster::PARTITION_KIND;
 use crate::cluster::testing::{TestCluster, caller, until};
 use crate::partition::{PartitionMachine, Roll, Tails};
@@ -80,7 +81,7 @@ impl Nodes {
     async fn client(&self, asked: usize) -> Client {
         let node = until(async || {
             let request = FindCoordinatorRequest { key: GROUP.into(), ..Default::default() };
-            let found = self.coordinators[asked].find_coordinator(&caller(), 3, request).await;
+            let found = find_coordinator(&self.cluster.brokers[asked], &caller(), 3, request).await;
             let node = self.coordinators.get(usize::try_from(found.node_id - 1).ok()?)?;
             node.of_group(GROUP).await.ok().map(|_| node.clone())
         });
@@ -403,13 +404,13 @@ async fn invalid_joins_and_transactional_ids_are_refused() {
     }
     let synced = node.sync_group(caller, 5, SyncGroupRequest::default()).await;
     assert_eq!(synced.error_code, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
-    let found = node
-        .find_coordinator(
-            caller,
-            3,
-            FindCoordinatorRequest { key: "t".repeat(513), key_type: 1, ..Default::default() },
-        )
-        .await;
+    let found = find_coordinator(
+        &node.cluster,
+        caller,
+        3,
+        FindCoordinatorRequest { key: "t".repeat(513), key_type: 1, ..Default::default() },
+    )
+    .await;
     assert_eq!((found.error_code, found.node_id), (ErrorCode::INVALID_REQUEST, -1));
 }
 

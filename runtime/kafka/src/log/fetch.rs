@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use polyraft::{Leadership, NodeId, ReadError, Topic};
-use polyraft_service::mutation::Mutation;
+use polyraft_service::mutation::{Mutation, may_pause};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
@@ -306,6 +306,7 @@ async fn committed(
     if known.aborts_end <= place.segment.base {
         return Ok(records);
     }
+    may_pause().await;
     records.aborts =
         partition.aborts(place, records.headers().into_iter(), known.aborts_end).await?;
     Ok(if records.aborts.is_confirmed { records } else { Records::default() })

@@ -7,6 +7,7 @@ use std::ops::Bound::{Excluded, Included};
 use std::ops::Range;
 
 use polyraft::{ApplyError, State};
+use polyraft_service::mutation::Mutation;
 use prost::Message;
 
 use super::rows::{self, ABORTS, Segment};
@@ -93,12 +94,13 @@ impl AbortsQuery {
     ) -> Result<Aborts, ApplyError> {
         let is_stored =
             segment.is_some_and(|it| it.file() == self.file && it.front <= self.position);
-        if !is_stored || self.to > stable {
+        if !is_stored && !Mutation::FileUnconfirmed.is_on() || self.to > stable {
             return Ok(Aborts::default());
         }
         let mut found = Vec::new();
+        let end = if Mutation::LaterAbortsForgotten.is_on() { self.to } else { i64::MAX };
         for &producer_id in &self.producer_ids {
-            let (first, last) = (key(producer_id, self.from), key(producer_id, i64::MAX));
+            let (first, last) = (key(producer_id, self.from), key(producer_id, end));
             state.scan(Included(&first), Excluded(&last), false, &mut |_, row| {
                 let abort = rows::decode::<Abort>(row);
                 let is_later = abort.as_ref().is_ok_and(|it| it.first_offset >= self.to);

@@ -110,7 +110,8 @@ pub fn admit(
         _ if header.base_sequence == 0 || may_be_first => Verdict::Append,
         _ => Verdict::Refuse(ErrorCode::UNKNOWN_PRODUCER_ID),
     };
-    let has_ended = number.zip(known.as_ref()).is_some_and(|(number, it)| number <= it.ended);
+    let has_ended = number.zip(known.as_ref()).is_some_and(|(number, it)| number <= it.ended)
+        && !Mutation::NumberUnchecked.is_on();
     let verdict =
         match (verdict, has_ended.then_some(ErrorCode::CONCURRENT_TRANSACTIONS).or(objection)) {
             (Verdict::Append, Some(code)) => Verdict::Refuse(code),

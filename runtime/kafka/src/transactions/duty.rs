@@ -83,7 +83,8 @@ impl Duty {
     }
 
     async fn complete(self: Arc<Self>, markers: Arc<Markers>, Named { id, row }: Named) {
-        let end = row.end.expect("it is decided");
+        let mut end = row.end.expect("it is decided");
+        end.commits &= !(row.is_outdated && Mutation::DecidedAborted.is_on());
         let deliveries = row.participants.iter().map(|it| markers.clone().deliver(*it, end));
         let mut deliveries: JoinSet<_> = deliveries.collect();
         while deliveries.join_next().await.is_some() && !Mutation::CompletedEarly.is_on() {}
@@ -104,10 +105,11 @@ impl Duty {
                     let since = *seen
                         .entry(key)
                         .or_insert(earlier.get(&key).copied().unwrap_or_else(Instant::now));
-                    let open_ms = self.cluster.expiry_ms().saturating_sub(row.began_ms);
-                    if row.is_outdated
-                        || open_ms.max(since.elapsed().as_millis() as u64) > timeout_ms
-                    {
+                    let mut open_ms = self.cluster.expiry_ms().saturating_sub(row.began_ms);
+                    if !Mutation::TimeoutByLogTime.is_on() {
+                        open_ms = open_ms.max(since.elapsed().as_millis() as u64);
+                    }
+                    if row.is_outdated || open_ms > timeout_ms {
                         tracing::info!(
                             transactional_id = id,
                             timeout_ms,

@@ -7,6 +7,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 
 use bytes::Bytes;
 use polyraft::{ApplyContext, ApplyError, Response, State, StateMachine};
+use polyraft_service::mutation::Mutation;
 use prost::Message;
 
 use super::commands::{Change, Command, Decision, Named, Outcome, Page, Query, Question};
@@ -40,7 +41,7 @@ fn decode<M: Message + Default>(bytes: &[u8]) -> Result<M, ApplyError> {
 impl TransactionsMachine {
     fn row(&self, stored: &[u8]) -> Result<Row, ApplyError> {
         let mut row: Row = decode(stored)?;
-        row.is_outdated = row.issued_at <= self.restored_at;
+        row.is_outdated = row.issued_at <= self.restored_at && !Mutation::ProducerIdKept.is_on();
         Ok(row)
     }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use polyraft::{Priority, Registry, TopicId, with_causes};
+use polyraft_service::mutation::may_pause;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
@@ -34,6 +35,7 @@ impl Markers {
 
     /// Returns once `participant` has applied `end`, or exists no more.
     pub async fn deliver(self: Arc<Self>, participant: PartitionId, end: End) {
+        may_pause().await;
         let mut pause = RETRY_PAUSE.0;
         for attempts in 0_u32.. {
             let turn =
@@ -58,8 +60,12 @@ impl Markers {
     }
 }
 
-/// Neither a topic's minimum of replicas nor a full disk keeps a transaction open.
-pub async fn attempt(cluster: &Cluster, participant: PartitionId, end: &End) -> Result<(), String> {
+/// Neither a topic's minimum of replicas nor a full disk keeps a transaction open. False if it had ended there already.
+pub async fn attempt(
+    cluster: &Cluster,
+    participant: PartitionId,
+    end: &End,
+) -> Result<bool, String> {
     let find = |registry: &Registry| {
         let topic = registry.topic_by_id(TopicId::new(participant.topic()))?;
         Some((registry.partition(topic, participant.index)?, topic.kind() == GROUPS_KIND))
@@ -69,12 +75,13 @@ pub async fn attempt(cluster: &Cluster, participant: PartitionId, end: &End) -> 
         None => find(&*cluster.node.read_metadata().await.map_err(|it| with_causes(&it))?),
         found => found,
     };
-    let Some((group, has_offsets)) = found else { return Ok(()) };
+    let Some((group, has_offsets)) = found else { return Ok(false) };
     let group = cluster.node.group_by_id(group).ok_or("this node does not know its group yet")?;
     let command =
         if has_offsets { consumers::end_command(end) } else { partition::end_command(end) };
     let group =
         group.with_deadline(ATTEMPT_MAX).with_priority(Priority::High).without_topic_minimum();
     let applied = group.propose(command).await.map_err(|it| with_causes(&it))?;
-    applied.response.is_accepted().then_some(()).ok_or_else(|| "the marker was rejected".into())
+    let is_new = !applied.response.body().is_empty();
+    applied.response.is_accepted().then_some(is_new).ok_or_else(|| "the marker was rejected".into())
 }

@@ -15,6 +15,7 @@ mod duty;
 mod inspection;
 mod machine;
 mod markers;
+mod offsets;
 mod resolver;
 mod row;
 #[cfg(test)]
@@ -24,6 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use polyraft::{GroupHandle, Role};
+use polyraft_service::mutation::may_pause;
 use prost::Message;
 use tokio::time::{Instant, sleep};
 
@@ -31,15 +33,14 @@ pub use self::calls::LateEnds;
 use self::commands::{Change, Command, Outcome, Page, Question};
 pub use self::duty::coordinate;
 pub use self::machine::TransactionsMachine;
+pub use self::offsets::txn_offset_commit;
 pub use self::resolver::Resolver;
 use self::row::{Phase, Row};
-use crate::cluster::{Cluster, WITH_TRANSACTIONS};
+use crate::cluster::{Cluster, TRANSACTIONS_PARTITIONS as PARTITIONS, WITH_TRANSACTIONS};
 use crate::participant::{PartitionId, Producer, Ticket};
 use crate::protocol::ErrorCode;
 use crate::security::{Caller, Operation, Resource};
 
-/// Of the internal topic. Stored ids depend on it.
-pub const PARTITIONS: u32 = 16;
 /// The longest transactional id.
 pub const ID_BYTES_MAX: usize = 512;
 /// Of one proposal or read. The client then asks again, which is safe.
@@ -57,8 +58,14 @@ pub struct Transactions {
 }
 
 /// The partition of a transactional id: its CRC-32C, modulo 16.
-pub fn partition_of(id: &str) -> u32 {
+fn partition_of(id: &str) -> u32 {
     crc_fast::crc32_iscsi(id.as_bytes()) % PARTITIONS
+}
+
+/// The same for an id of a client.
+pub fn checked_partition_of(id: &str) -> Result<u32, ErrorCode> {
+    let is_valid = (1..=ID_BYTES_MAX).contains(&id.len());
+    is_valid.then(|| partition_of(id)).ok_or(ErrorCode::INVALID_REQUEST)
 }
 
 impl Transactions {
@@ -105,7 +112,15 @@ impl Transactions {
             let of = |it| has(it).then(|| ticket(row.number)).ok_or(ErrorCode::INVALID_TXN_STATE);
             Ok(participants.iter().map(of).collect())
         };
-        found.await.unwrap_or_else(|code| vec![Err(code); participants.len()])
+        let found = found.await;
+        may_pause().await;
+        found.unwrap_or_else(|code| vec![Err(code); participants.len()])
+    }
+
+    /// The end of the id's last transaction, if that is decided.
+    #[cfg(feature = "simulation")]
+    pub async fn last_end(&self, id: &str) -> Option<crate::participant::End> {
+        row_of(&self.group_of(id).ok()?, id).await.ok()??.end
     }
 
     /// Returns the transaction's number.
@@ -155,10 +170,7 @@ impl Transactions {
     }
 
     fn group_of(&self, id: &str) -> Result<GroupHandle, ErrorCode> {
-        if !(1..=ID_BYTES_MAX).contains(&id.len()) {
-            return Err(ErrorCode::INVALID_REQUEST);
-        }
-        self.group(partition_of(id)).ok_or(ErrorCode::NOT_COORDINATOR)
+        self.group(checked_partition_of(id)?).ok_or(ErrorCode::NOT_COORDINATOR)
     }
 
     /// That of a client's own request, which Kafka's clients send to the leader.

@@ -3,6 +3,8 @@
 //! Promise: no transaction hangs, also when a restore or a recovery has made the two disagree. Otherwise this ends none.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -31,11 +33,14 @@ pub struct Resolver {
     tails: Arc<Tails>,
     /// The id of the oldest transaction that is open in a partition led here, and for how long it is.
     oldest: Mutex<Option<(String, Duration)>>,
+    /// How often it has ended a transaction in a participant.
+    pub ended: AtomicU64,
 }
 
 impl Resolver {
     pub fn new(cluster: Arc<Cluster>, tails: Arc<Tails>) -> Arc<Self> {
-        Arc::new(Self { transactions: Transactions::new(cluster), tails, oldest: Mutex::default() })
+        let (oldest, ended) = Default::default();
+        Arc::new(Self { transactions: Transactions::new(cluster), tails, oldest, ended })
     }
 
     /// Runs until it is dropped.
@@ -134,7 +139,8 @@ impl Resolver {
             End { producer: *producer, number: *number, commits: false, time_ms: cluster.now_ms() };
         let end =
             own.and_then(|it| it.end).filter(|it| it.producer.id == producer.id).unwrap_or(abort);
-        if markers::attempt(cluster, participant, &end).await.is_ok() {
+        if markers::attempt(cluster, participant, &end).await == Ok(true) {
+            self.ended.fetch_add(1, Relaxed);
             let (transactional_id, commits) = (&ticket.transactional_id, end.commits);
             tracing::warn!(
                 transactional_id,

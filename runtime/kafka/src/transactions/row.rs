@@ -148,7 +148,9 @@ impl Row {
         };
         self.check(producer)?;
         match self.phase() {
-            Phase::Open if self.number > number_max => Err(AMBIGUOUS),
+            Phase::Open if self.number > number_max && !Mutation::NoConnectionGuard.is_on() => {
+                Err(AMBIGUOUS)
+            }
             Phase::Open => {
                 self.conclude(producer, commits, at);
                 Ok(())

@@ -146,7 +146,8 @@ async fn check_version(
     options: &RestoreOptions,
 ) -> Result<(), BackupError> {
     let versions = restorations.iter().filter_map(|it| options.state_versions.get(it.kind()));
-    let Some(&needed) = versions.filter(|it| **it <= manifest.cluster_version).max() else {
+    let Some(&needed) = versions.flatten().filter(|it| **it <= manifest.cluster_version).max()
+    else {
         return Ok(());
     };
     let mut version = 0;

@@ -21,7 +21,7 @@ impl Cluster {
     pub fn of_three() -> Self {
         let mut cluster = Self::new();
         (1..=3).for_each(|node| cluster.start(node, &[1, 2, 3]));
-        cluster.succeeds(1, "cluster status", "cluster version 15");
+        cluster.succeeds(1, "cluster status", "cluster version 16");
         cluster.succeeds(1, "cluster check --wait", "every group has all of its replicas");
         cluster
     }

@@ -208,7 +208,7 @@ fn compacted_topics_are_neither_created_nor_restored_below_their_version() {
     let (mut newer, mut held) = (Cluster::new(), Cluster::new());
     let create = "topic create t --voters 1 --kind kafka --set cleanup.policy=compact";
     let backups = newer.path("backups").display().to_string();
-    newer.start(1, &[1]);
+    newer.start_as(new_binary(Some(15)), 1, &[1]);
     newer.succeeds(1, "kafka user set ada", "");
     newer.succeeds(1, create, "");
     newer.succeeds(1, &format!("cluster backup {backups}"), "");
@@ -222,6 +222,9 @@ fn compacted_topics_are_neither_created_nor_restored_below_their_version() {
     );
     let restore = format!("cluster restore {backups} --group t");
     held.fails(1, &restore, "need cluster version 15");
+    newer.succeeds(1, "cluster raise-version", "");
+    newer.succeeds(1, &format!("cluster backup {backups}"), "");
+    held.fails(1, &restore, "need cluster version 16");
     held.succeeds(1, "cluster raise-version", "");
     held.succeeds(1, &restore, "");
 }

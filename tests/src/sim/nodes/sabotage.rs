@@ -167,6 +167,17 @@ impl Sabotage {
         Self::Service(ServiceMutation::CompletedEarly),
         Self::Service(ServiceMutation::StableUnchecked),
         Self::Service(ServiceMutation::NothingResolved),
+        Self::Service(ServiceMutation::MarkersAreKeys),
+        Self::Service(ServiceMutation::LaterAbortsForgotten),
+        Self::Service(ServiceMutation::FileUnconfirmed),
+        Self::Service(ServiceMutation::EndIgnoresNumbers),
+        Self::Service(ServiceMutation::NoConnectionGuard),
+        Self::Service(ServiceMutation::ProducerIdKept),
+        Self::Service(ServiceMutation::NumberUnchecked),
+        Self::Service(ServiceMutation::EmptyEndForgotten),
+        Self::Service(ServiceMutation::TimeoutByLogTime),
+        Self::Service(ServiceMutation::CoordinatorsLeftOut),
+        Self::Service(ServiceMutation::DecidedAborted),
     ];
 
     const OF_ETCD: &[Self] = &[
@@ -292,7 +303,7 @@ impl Sabotage {
         for run in (first..=SEEDS_MAX).chain(1..first).map(|seed| Run::new(workload, seed)) {
             let symptom = match workload {
                 Workload::Topics => topics::symptom(self, run.seed),
-                Workload::Kafka | Workload::Etcd => {
+                Workload::Kafka | Workload::Etcd | Workload::Transactions => {
                     services::can_show(self, run.seed).then_some("")
                 }
                 _ => Some(""),

@@ -98,6 +98,7 @@ pub(super) fn can_show(sabotage: Sabotage, seed: u64) -> bool {
     let needed = match sabotage {
         Sabotage::Service(FullDisksIgnored) => Fault::NoSpaceOnMost,
         Sabotage::Service(NoRedirect | UsersNeverAge | StreamsOutliveLeader) => Fault::CutOff,
+        Sabotage::Service(TimeoutByLogTime) => Fault::WrongClock(MONTH_MS),
         Sabotage::Code(Mutation::StuckReplicaKept | Mutation::BypassesUntold) => Fault::StuckApply,
         Sabotage::Code(Mutation::BrokenLinksIgnored) => Fault::BrokenLink,
         Sabotage::Code(Mutation::ObstaclesIgnored) => Fault::NoListener,

@@ -113,7 +113,7 @@ async fn what_cannot_be_enforced_is_refused_and_grants_are_listed_and_deleted_to
         AclCreation { host: "10.0.0.1".into(), ..read() },
         AclCreation { principal: "User:*".into(), ..read() },
         AclCreation { principal: "Group:staff".into(), ..read() },
-        AclCreation { resource_type: 5, ..read() },
+        AclCreation { resource_type: 6, ..read() },
         AclCreation { resource_type: 4, ..read() },
         AclCreation { resource_name: "t*".into(), ..read() },
         AclCreation { operation: ANY, ..read() },

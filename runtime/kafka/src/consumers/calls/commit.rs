@@ -1,4 +1,4 @@
-//! OffsetCommit, TxnOffsetCommit and OffsetDelete.
+//! OffsetCommit and OffsetDelete.
 //!
 //! Promise: the valid partitions of a request are one command, and each partition's answer has its own code.
 
@@ -14,25 +14,17 @@ use crate::consumers::coordinators::Coordinators;
 use crate::consumers::group::{Group, Identity, Phase};
 use crate::consumers::limits::{OFFSET_METADATA_BYTES_MAX, WRITE_BYTES_MAX};
 use crate::consumers::rows::{Offset, PartitionId};
-use crate::consumers::transactions::participant_of;
-use crate::participant::{Producer, Ticket};
+use crate::participant::Ticket;
 use crate::protocol::ErrorCode;
 use crate::protocol::offset_commit::{
-    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-    OffsetCommitResponse, OffsetCommitResponsePartition, OffsetCommitResponseTopic,
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitResponse,
+    OffsetCommitResponsePartition, OffsetCommitResponseTopic,
 };
 use crate::protocol::offset_delete::{
     OffsetDeleteRequest, OffsetDeleteResponse, OffsetDeleteResponsePartition,
     OffsetDeleteResponseTopic,
 };
-use crate::protocol::txn_offset_commit::*;
 use crate::security::{Caller, Operation, Resource};
-use crate::transactions::Transactions;
-
-/// From this version on, TxnOffsetCommit adds its group to its transaction. Source: KIP-890.
-const ADDS_OFFSETS: i16 = 5;
-/// From this one on, clients know `TRANSACTION_ABORTABLE`.
-const WITH_ABORTABLE: i16 = 4;
 
 /// For each partition of a request, in its order: the partition, or why nothing is done for it.
 type Verdicts = Vec<Result<PartitionId, ErrorCode>>;
@@ -48,50 +40,8 @@ impl Coordinators {
         self.commit_all(caller, version, request, async { Ok(None) }).await
     }
 
-    /// The same for offsets that count once their transaction commits.
-    pub async fn txn_offset_commit(
-        &self,
-        caller: &Caller,
-        version: i16,
-        request: TxnOffsetCommitRequest,
-    ) -> TxnOffsetCommitResponse {
-        let (id, group) = (request.transactional_id.clone(), request.group_id.clone());
-        let producer = Producer::new(request.producer_id, request.producer_epoch);
-        let transactions = Transactions::new(self.cluster.clone());
-        let ticket = async {
-            let participant = [participant_of(&self.cluster, &group).await?];
-            let ticket = transactions
-                .tickets(&id, producer, &participant, version >= ADDS_OFFSETS)
-                .await
-                .remove(0);
-            ticket.map(Some).map_err(|code| match code {
-                ErrorCode::PRODUCER_FENCED => ErrorCode::INVALID_PRODUCER_EPOCH,
-                ErrorCode::INVALID_TXN_STATE if version >= WITH_ABORTABLE => {
-                    ErrorCode::TRANSACTION_ABORTABLE
-                }
-                ErrorCode::NOT_COORDINATOR | ErrorCode::CONCURRENT_TRANSACTIONS => {
-                    ErrorCode::COORDINATOR_LOAD_IN_PROGRESS
-                }
-                code => code,
-            })
-        };
-        let request = plain(request);
-        let response = match transactions.check_may(caller, Operation::Write, &id) {
-            Ok(()) => self.commit_all(caller, 0, request, ticket).await,
-            Err(_) => answer_all(&request, Err(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED)),
-        };
-        let topics = response.topics.into_iter().map(|topic| {
-            let partitions =
-                topic.partitions.into_iter().map(|it| TxnOffsetCommitResponsePartition {
-                    partition_index: it.partition_index,
-                    error_code: it.error_code,
-                });
-            TxnOffsetCommitResponseTopic { name: topic.name, partitions: partitions.collect() }
-        });
-        TxnOffsetCommitResponse { throttle_time_ms: 0, topics: topics.collect() }
-    }
-
-    async fn commit_all(
+    /// The same; with a `ticket`, for offsets that count once its transaction commits.
+    pub async fn commit_all(
         &self,
         caller: &Caller,
         version: i16,
@@ -232,6 +182,11 @@ impl Coordinators {
     }
 }
 
+/// The same code for each partition.
+pub fn refuse_offsets(request: &OffsetCommitRequest, code: ErrorCode) -> OffsetCommitResponse {
+    answer_all(request, Err(code))
+}
+
 fn answer_all(
     request: &OffsetCommitRequest,
     outcome: Result<Verdicts, ErrorCode>,
@@ -248,27 +203,6 @@ fn answer_all(
         OffsetCommitResponseTopic { name, topic_id, partitions: partitions.collect() }
     });
     OffsetCommitResponse { throttle_time_ms: 0, topics: topics.collect() }
-}
-
-/// What is left without its transaction.
-fn plain(request: TxnOffsetCommitRequest) -> OffsetCommitRequest {
-    let topics = request.topics.into_iter().map(|topic| {
-        let partitions = topic.partitions.into_iter().map(|it| OffsetCommitRequestPartition {
-            partition_index: it.partition_index,
-            committed_offset: it.committed_offset,
-            committed_leader_epoch: it.committed_leader_epoch,
-            committed_metadata: it.committed_metadata,
-        });
-        OffsetCommitRequestTopic { name: topic.name, topic_id: 0, partitions: partitions.collect() }
-    });
-    OffsetCommitRequest {
-        group_id: request.group_id,
-        generation_id_or_member_epoch: request.generation_id,
-        member_id: request.member_id,
-        group_instance_id: request.group_instance_id,
-        topics: topics.collect(),
-        ..OffsetCommitRequest::default()
-    }
 }
 
 /// The offsets of the valid partitions. Marks those whose metadata is too large.

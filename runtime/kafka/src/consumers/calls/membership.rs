@@ -1,19 +1,15 @@
-//! FindCoordinator, JoinGroup, SyncGroup, Heartbeat and LeaveGroup.
+//! JoinGroup, SyncGroup, Heartbeat and LeaveGroup.
 //!
 //! Not here: the protocol's states (`group`).
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
-use polyraft::{Term, Topic};
-use tokio::task::consume_budget;
-use tokio::time::{Instant, sleep};
+use polyraft::Term;
 
-use super::{check_right, check_sight, code};
-use crate::cluster::{Broker, Unavailable};
+use super::{check_right, code};
 use crate::consumers::coordinator::{Coordinator, answer, now};
-use crate::consumers::coordinators::{Coordinators, partition_of};
+use crate::consumers::coordinators::Coordinators;
 use crate::consumers::group::{Identity, Join, member_id};
 use crate::consumers::limits::{
     CLIENT_ID_BYTES_MAX, GROUP_BYTES_MAX, MEMBERS_MAX, NAME_BYTES_MAX, PROTOCOLS_MAX,
@@ -21,9 +17,6 @@ use crate::consumers::limits::{
 };
 use crate::consumers::rows::{Protocol, StoredMember};
 use crate::protocol::ErrorCode;
-use crate::protocol::find_coordinator::{
-    Coordinator as Named, FindCoordinatorRequest, FindCoordinatorResponse,
-};
 use crate::protocol::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 use crate::protocol::join_group::{JoinGroupRequest, JoinGroupResponse};
 use crate::protocol::leave_group::{
@@ -31,61 +24,8 @@ use crate::protocol::leave_group::{
 };
 use crate::protocol::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use crate::security::{Caller, Operation};
-use crate::transactions::{self, ID_BYTES_MAX, Transactions};
-
-/// FindCoordinator's key types.
-const GROUP_KEY: i8 = 0;
-const TRANSACTION_KEY: i8 = 1;
-/// Longest that FindCoordinator waits for an election, and the time between two checks.
-const ELECTION_WAIT_MAX: Duration = Duration::from_secs(2);
-const ELECTION_POLL: Duration = Duration::from_millis(50);
-/// From this version on, it has a list of keys.
-const WITH_MANY_KEYS: i16 = 4;
-
-/// The internal topic, and until when its elections are waited for.
-struct Search {
-    topic: Result<Topic, Unavailable>,
-    end: Instant,
-}
 
 impl Coordinators {
-    /// Names the leader of each group's partition. The first call creates the internal topic.
-    pub async fn find_coordinator(
-        &self,
-        caller: &Caller,
-        version: i16,
-        request: FindCoordinatorRequest,
-    ) -> FindCoordinatorResponse {
-        let keys =
-            if version < WITH_MANY_KEYS { vec![request.key] } else { request.coordinator_keys };
-        let (mut search, mut coordinators) = (None, Vec::new());
-        for key in keys {
-            consume_budget().await;
-            let found = match self.check_key(caller, request.key_type, &key) {
-                Ok(()) => self.find(caller, (request.key_type, &key), &mut search).await,
-                Err(refusal) => Err(refusal),
-            };
-            let (error_code, error_message, node_id, host, port) = match found {
-                Ok(Broker { id, host, port, .. }) => (ErrorCode::NONE, None, id, host, port),
-                Err((error, message)) => (error, Some(message), -1, String::new(), -1),
-            };
-            coordinators.push(Named { key, node_id, host, port, error_code, error_message });
-        }
-        match coordinators.pop_if(|_| version < WITH_MANY_KEYS) {
-            Some(Named { error_code, error_message, node_id, host, port, .. }) => {
-                FindCoordinatorResponse {
-                    error_code,
-                    error_message,
-                    node_id,
-                    host,
-                    port,
-                    ..Default::default()
-                }
-            }
-            None => FindCoordinatorResponse { coordinators, ..Default::default() },
-        }
-    }
-
     /// Waits until the rebalance has all its members.
     pub async fn join_group(
         &self,
@@ -184,68 +124,6 @@ impl Coordinators {
         response
     }
 
-    fn check_key(
-        &self,
-        caller: &Caller,
-        key_type: i8,
-        key: &str,
-    ) -> Result<(), (ErrorCode, String)> {
-        if key_type != TRANSACTION_KEY {
-            return check_group_key(caller, key_type, key);
-        }
-        let may =
-            Transactions::new(self.cluster.clone()).check_may(caller, Operation::Describe, key);
-        may.map_err(|why| (ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, why))?;
-        let rule = || {
-            format!("the transactional id has {} bytes; 1 to {ID_BYTES_MAX} are allowed", key.len())
-        };
-        (1..=ID_BYTES_MAX)
-            .contains(&key.len())
-            .then_some(())
-            .ok_or_else(|| (ErrorCode::INVALID_REQUEST, rule()))
-    }
-
-    /// The keys of one request share a `search`, and so its waits.
-    async fn find(
-        &self,
-        caller: &Caller,
-        (key_type, key): (i8, &str),
-        search: &mut Option<Search>,
-    ) -> Result<Broker, (ErrorCode, String)> {
-        let unavailable = |why| (ErrorCode::COORDINATOR_NOT_AVAILABLE, why);
-        let Search { topic, end } = match search {
-            Some(search) => search,
-            None => {
-                let topic = async {
-                    self.cluster.ready().await?;
-                    match key_type {
-                        GROUP_KEY => self.cluster.groups_topic().await,
-                        _ => self.cluster.transactions_topic().await,
-                    }
-                };
-                search
-                    .insert(Search { topic: topic.await, end: Instant::now() + ELECTION_WAIT_MAX })
-            }
-        };
-        let topic = topic.as_ref().map_err(|it| unavailable(it.0.clone()))?;
-        let index =
-            if key_type == GROUP_KEY { partition_of(key) } else { transactions::partition_of(key) };
-        loop {
-            let leader =
-                self.cluster.node.partition(topic, index).and_then(|it| self.cluster.leader(&it));
-            match leader.and_then(|(node, _)| self.cluster.broker(node, caller.listener.as_deref()))
-            {
-                Some(broker) => return Ok(broker),
-                None if Instant::now() < *end => sleep(ELECTION_POLL).await,
-                None => break,
-            }
-        }
-        let name = topic.name();
-        Err(unavailable(format!(
-            "partition {index} of {name} has no leader that serves Kafka's clients"
-        )))
-    }
-
     async fn join(
         &self,
         caller: &Caller,
@@ -289,21 +167,6 @@ impl Coordinators {
         check_member(caller, group)?;
         self.of_group(group).await
     }
-}
-
-fn check_group_key(caller: &Caller, key_type: i8, key: &str) -> Result<(), (ErrorCode, String)> {
-    let (sight, bytes) = (code(check_sight(caller, key)), key.len());
-    Err(match key_type {
-        GROUP_KEY if sight != ErrorCode::NONE => {
-            (sight, "the user has no grant on this group".into())
-        }
-        GROUP_KEY if bytes > NAME_BYTES_MAX => (
-            ErrorCode::INVALID_GROUP_ID,
-            format!("the group id has {bytes} bytes; {NAME_BYTES_MAX} are allowed"),
-        ),
-        GROUP_KEY => return Ok(()),
-        _ => (ErrorCode::INVALID_REQUEST, format!("the key type {key_type} is not supported")),
-    })
 }
 
 /// The empty group id may have offsets, but no members.

@@ -153,14 +153,15 @@ pub fn add(
     put(state, &pending_key, &pending).map(|()| None)
 }
 
-pub fn end(state: &mut dyn State, end: &End, now_ms: u64) -> Result<(), ApplyError> {
+/// False if the transaction has ended before.
+pub fn end(state: &mut dyn State, end: &End, now_ms: u64) -> Result<bool, ApplyError> {
     let (open_key, ended_key) = (key(OPEN, end.producer.id), key(ENDED, end.producer.id));
     let (open, ended) =
         (get::<OpenTransaction>(state, &open_key)?, get::<Ended>(state, &ended_key)?);
     let is_old = ended.is_some_and(|it| end.number <= it.number)
         || open.as_ref().is_some_and(|it| end.number < it.ticket.number);
     if is_old {
-        return Ok(());
+        return Ok(false);
     }
     let mut counts: Counts = get(state, COUNTS)?.unwrap_or_default();
     if ended.is_none() {
@@ -179,7 +180,7 @@ pub fn end(state: &mut dyn State, end: &End, now_ms: u64) -> Result<(), ApplyErr
             }
         }
     }
-    put(state, COUNTS, &counts)
+    put(state, COUNTS, &counts).map(|()| true)
 }
 
 fn publish(

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use polyraft::{ApplyContext, ApplyError, State};
+use polyraft_service::mutation::Mutation;
 
 use super::PartitionMachine;
 use crate::participant::{End, OPEN_MAX, Ticket};
@@ -64,11 +65,15 @@ impl PartitionMachine {
         &mut self,
         state: &mut dyn State,
         at: &ApplyContext,
-        end: End,
+        mut end: End,
     ) -> Result<Outcome, ApplyError> {
         let producer_id = end.producer.id;
         let open_number = self.tail.open().of(producer_id).map(|it| it.ticket.number);
+        if let Some(number) = open_number.filter(|_| Mutation::EndIgnoresNumbers.is_on()) {
+            end.number = number;
+        }
         if open_number > Some(end.number)
+            || open_number.is_none() && Mutation::EmptyEndForgotten.is_on()
             || !producers::end(state, &mut self.head, &end, (&self.tail, at.time_ms))?
         {
             return Ok(Outcome::default());

@@ -203,9 +203,13 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), CommandError> {
 fn add_kafkas_options(options: &mut RestoreOptions, held_until_ms: u64) {
     let hold = [(RETENTION_HOLD_SETTING.to_owned(), held_until_ms.to_string())];
     options.settings.insert(PARTITION_KIND.to_owned(), hold.into());
-    let kinds = [PARTITION_KIND, GROUPS_KIND, TRANSACTIONS_KIND].map(|it| (it, WITH_TRANSACTIONS));
-    let versions = kinds.into_iter().chain([(CLUSTER_KIND, WITH_COMPACTION)]);
-    options.state_versions.extend(versions.map(|(kind, version)| (kind.to_owned(), version)));
+    let versions = [
+        (PARTITION_KIND, vec![WITH_COMPACTION, WITH_TRANSACTIONS]),
+        (CLUSTER_KIND, vec![WITH_COMPACTION]),
+        (GROUPS_KIND, vec![WITH_TRANSACTIONS]),
+        (TRANSACTIONS_KIND, vec![WITH_TRANSACTIONS]),
+    ];
+    options.state_versions.extend(versions.map(|(kind, versions)| (kind.to_owned(), versions)));
     options.topic_settings = Some(restored_settings);
 }
 

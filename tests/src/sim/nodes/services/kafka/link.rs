@@ -100,12 +100,28 @@ impl Link {
     }
 
     pub fn send_bytes(&mut self, bytes: Bytes) {
+        self.open_if_closed();
+        if self.open.is_some() {
+            self.send_after(self.shared.clients.hold_up(), bytes);
+        }
+    }
+
+    /// Sends a request that the network holds back for `delay`, and gives its connection up.
+    pub fn send_late<R: Request>(&mut self, delay: Duration, version: i16, request: &R) {
+        self.open_if_closed();
+        self.send_after(delay, framed(version, request));
+        self.abandon();
+    }
+
+    fn open_if_closed(&mut self) {
         if self.open.is_none() {
             self.open = self.connect();
         }
-        let clients = &self.shared.clients;
+    }
+
+    fn send_after(&self, delay: Duration, bytes: Bytes) {
         if let Some((requests, _)) = &self.open {
-            let _ = requests.send((Instant::now() + clients.latency + clients.hold_up(), bytes));
+            let _ = requests.send((Instant::now() + self.shared.clients.latency + delay, bytes));
         }
     }
 

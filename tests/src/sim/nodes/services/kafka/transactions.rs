@@ -1,6 +1,6 @@
 //! Transactions over two partitions and a group's offsets: producers of both protocols, and readers of committed records.
 //!
-//! Half of the runs compact the topic. Some take a backup between the short faults, and in the end restore all of it, or only the topic.
+//! Half of the runs compact the topic. Some take a backup between the short faults, and in the end restore all of it, the topic, or the coordinators.
 
 mod ledger;
 mod producer;
@@ -14,13 +14,14 @@ use std::time::Duration;
 use polyraft::backup::{BackupOptions, RestoreOptions, transfer};
 use polyraft::{GroupId, NodeId, TopicSpec};
 use polyraft_kafka::PARTITION_KIND;
+use polyraft_service::mutation::{Mutation, set_pauses};
 use tempfile::TempDir;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use self::ledger::{Fate, Ledger};
 use self::producer::Producer;
 use self::reader::Reader;
-use super::{Kafka, PARTITIONS, TOPIC};
+use super::{Kafka, PARTITIONS, Shared, TOPIC};
 use crate::harness::memory_node::{MemoryNode, ServiceMachines};
 use crate::sim::nodes::services::Simulated;
 use crate::sim::nodes::services::clients::{Client, Clients, RETRY_PAUSE};
@@ -28,6 +29,9 @@ use crate::sim::nodes::world::World;
 
 /// Those with an even number speak the older protocol.
 const PRODUCERS: u8 = 4;
+/// Further ones, which vanish as the lasting fault begins.
+const VANISHING: u8 = 5;
+const COORDINATORS: &str = "__transaction_state";
 /// So low that a segment takes several commands, and fetches meet passes.
 const CLEANER_BYTES_PER_SECOND: u64 = 32 << 10;
 
@@ -51,6 +55,11 @@ impl Simulated for Transactions {
 
     fn new(clients: Rc<Clients>) -> Self {
         transfer::block_in_place();
+        let dice = clients.clone();
+        set_pauses(Some(Box::new(move || {
+            let pauses = dice.is_turbulent() && dice.below(6) == 0;
+            pauses.then(|| Duration::from_millis(dice.below(1 << (4 + dice.below(8)))))
+        })));
         let mut kafka = Kafka::with_users(clients, false);
         kafka.settings.cleaner_bytes_per_second = CLEANER_BYTES_PER_SECOND;
         kafka.settings.cleaner_memory_bytes = Some(1 << 20);
@@ -89,7 +98,10 @@ impl Simulated for Transactions {
                 .spawn(client, Reader::new(shared, &self.ledger, number.into()).run(client));
         }
         let registry = api.read_metadata().await.expect("every node runs");
-        (0..PARTITIONS as u32).filter_map(|index| registry.partition(&topic, index)).collect()
+        let groups = (0..PARTITIONS as u32).filter_map(|index| registry.partition(&topic, index));
+        let groups = Vec::from_iter(groups);
+        shared.clients.spawn_unjudged(repeat_markers(shared.clone(), groups.clone()));
+        groups
     }
 
     async fn disturb(&mut self, world: &mut World) {
@@ -99,8 +111,8 @@ impl Simulated for Transactions {
         let folder =
             TempDir::new_in("/dev/shm").or_else(|_| TempDir::new()).expect("there is room");
         let (api, mut options) = (world.any_running().api.clone(), BackupOptions::default());
-        options.groups =
-            [TOPIC, "__consumer_offsets", "__transaction_state"].map(String::from).into();
+        options.groups = [TOPIC, "__consumer_offsets", COORDINATORS].map(String::from).into();
+        options.groups.retain(|it| it != COORDINATORS || !Mutation::CoordinatorsLeftOut.is_on());
         let ledger = self.ledger.borrow().clone();
         let taken = Box::pin(api.backup(folder.path(), options)).await;
         let taken = taken.unwrap_or_else(|error| panic!("{error}\n{}", world.describe()));
@@ -111,28 +123,61 @@ impl Simulated for Transactions {
         self.saved = Some(Saved { folder, is_of_one_moment, ledger });
     }
 
-    fn on_lasting_fault(&mut self, _: NodeId, _: NodeId) {}
+    fn on_lasting_fault(&mut self, _: NodeId, _: NodeId) {
+        for number in PRODUCERS..PRODUCERS + VANISHING {
+            let producer = Producer::new(&self.kafka.shared, &self.ledger, number);
+            // Later it would hold the readers up while they are judged.
+            actix::spawn(timeout(Duration::from_secs(3), producer.vanish()));
+        }
+    }
 
     async fn check(&mut self, world: &mut World) {
         self.check_all(true).await;
+        for (node, (broker, _)) in self.kafka.shared.brokers.borrow().iter() {
+            assert_eq!(broker.resolved(), 0, "a participant on n{node} has ended a transaction");
+        }
         let Some(Saved { folder, is_of_one_moment, ledger }) = self.saved.take() else { return };
         let (api, mut options) = (world.any_running().api.clone(), RestoreOptions::default());
-        let is_whole = is_of_one_moment && world.dice.per_mille(600);
+        let (what, only) = match world.dice.below(5) {
+            0 if !Mutation::CoordinatorsLeftOut.is_on() => {
+                ("coordinators restored", Some(COORDINATORS))
+            }
+            1.. if is_of_one_moment && world.dice.per_mille(700) => ("restored", None),
+            _ => ("topic restored", Some(TOPIC)),
+        };
         options.replace = true;
-        options.groups.extend((!is_whole).then(|| TOPIC.to_owned()));
+        options.groups.extend(only.map(String::from));
         let restored = Box::pin(api.restore(folder.path(), options)).await;
         restored.unwrap_or_else(|error| panic!("{error}\n{}", world.describe()));
-        world.note(if is_whole { "restored" } else { "topic restored" }, String::new);
-        self.ledger.borrow_mut().go_back_to(&ledger, is_whole);
-        self.check_all(is_whole).await;
+        world.note(what, String::new);
+        if only != Some(COORDINATORS) {
+            self.ledger.borrow_mut().go_back_to(&ledger, only.is_none());
+        }
+        let has_offsets = only != Some(TOPIC);
+        self.check_all(has_offsets).await;
 
         for number in 0..PRODUCERS {
             let mut producer = Producer::new(&self.kafka.shared, &self.ledger, number);
-            while producer.transaction(true).await != Some(Fate::Committed) {
-                sleep(RETRY_PAUSE).await;
-            }
+            let fate = producer.transaction(true).await;
+            assert_eq!(fate, Some(Fate::Committed), "a new producer after the restore");
         }
-        self.check_all(is_whole).await;
+        self.check_all(has_offsets).await;
+    }
+}
+
+/// Amid short faults, markers come a second time, up to some transactions later.
+async fn repeat_markers(shared: Rc<Shared>, partitions: Vec<GroupId>) {
+    let clients = &shared.clients;
+    while !clients.is_ending() {
+        sleep(5 * RETRY_PAUSE).await;
+        if let Some((broker, tasks)) =
+            shared.broker(clients.any_node()).filter(|_| clients.is_turbulent())
+        {
+            let id = format!("p{}", clients.below(PRODUCERS.into()));
+            let partition = partitions[clients.below(PARTITIONS as u64) as usize];
+            let delay = Duration::from_millis(clients.below(1_000));
+            tasks.spawn(async move { _ = broker.repeat_marker(&id, partition, delay).await });
+        }
     }
 }
 

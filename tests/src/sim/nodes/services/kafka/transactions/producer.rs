@@ -1,6 +1,6 @@
 //! A transactional producer. Each transaction writes to one partition or both, and commits its number as an offset.
 //!
-//! Amid short faults it also stalls beyond its timeout, aborts while a batch is under way, and is replaced by a successor.
+//! Amid short faults it also stalls beyond its timeout, aborts while a batch is under way, sends an EndTxn that comes late, and is replaced by a successor.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -120,13 +120,12 @@ impl Producer {
         }
         if commits {
             self.ledger.borrow_mut().set(id, Fate::Unknown);
-        } else if self.at_times(3) {
-            let request = self.produce_request(id, partitions[0]);
-            let (version, link) =
-                (self.produce_version(), &mut self.leaders[partitions[0] as usize]);
-            link.send(version, &request);
-            link.abandon();
-            self.has_lost_request = true;
+        } else if self.at_times(2) {
+            self.produce_late(id, 1 - first).await?;
+        }
+        if self.at_times(8) {
+            let ((version, request), delay) = (self.end_request(commits)?, self.lateness());
+            self.coordinators[OF_TRANSACTION].send_late(delay, version, &request);
         }
         self.end(commits).await?;
         let fate = if commits { Fate::Committed } else { Fate::Aborted };
@@ -137,6 +136,18 @@ impl Producer {
             self.stable_offset().await;
         }
         Some(fate)
+    }
+
+    /// It begins a transaction, and is never heard of again.
+    pub async fn vanish(mut self) -> Option<()> {
+        self.init().await?;
+        let id = self.ledger.borrow_mut().begin(self.number, &[0]);
+        self.produce(id, 0).await
+    }
+
+    /// About as long as two transactions take, at most.
+    fn lateness(&self) -> Duration {
+        Duration::from_millis(self.shared.clients.below(600))
     }
 
     /// Asks a coordinator until the answer is final.
@@ -224,22 +235,23 @@ impl Producer {
     fn produce_request(&self, (number, transaction): Id, partition: i32) -> ProduceRequest {
         let (producer_id, producer_epoch) = self.identity.expect("it has one");
         let value = Bytes::from([&[number][..], &transaction.to_be_bytes()].concat());
-        let records =
-            [(0, value.clone()), (1, value.slice(..1))].map(|(offset, key)| records::Record {
-                transactional: true,
-                control: false,
-                delete_horizon: false,
-                partition_leader_epoch: -1,
-                producer_id,
-                producer_epoch,
-                timestamp_type: TimestampType::Creation,
-                offset,
-                sequence: self.sequences[partition as usize] + offset as i32,
-                timestamp: 1,
-                key: Some(key),
-                value: Some(value.clone()),
-                headers: Default::default(),
-            });
+        // Those of the first two producers are also the keys of markers.
+        let shared_key = Bytes::from(vec![0, 0, 0, number]);
+        let records = [(0, value.clone()), (1, shared_key)].map(|(offset, key)| records::Record {
+            transactional: true,
+            control: false,
+            delete_horizon: false,
+            partition_leader_epoch: -1,
+            producer_id,
+            producer_epoch,
+            timestamp_type: TimestampType::Creation,
+            offset,
+            sequence: self.sequences[partition as usize] + offset as i32,
+            timestamp: 1,
+            key: Some(key),
+            value: Some(value.clone()),
+            headers: Default::default(),
+        });
         let (options, mut batch) =
             (RecordEncodeOptions { version: 2, compression: Compression::None }, BytesMut::new());
         RecordBatchEncoder::encode(&mut batch, &records, &options).expect("it is valid");
@@ -247,7 +259,19 @@ impl Producer {
             .with_transactional_id(Some(self.name.clone().into()))
     }
 
-    async fn produce(&mut self, id: Id, partition: i32) -> Option<()> {
+    /// Its batch may arrive after the transaction's end.
+    async fn produce_late(&mut self, id: Id, partition: i32) -> Option<()> {
+        self.add_partition(partition).await?;
+        let (request, version) = (self.produce_request(id, partition), self.produce_version());
+        let link = &mut self.leaders[partition as usize];
+        link.find_leader(partition).await;
+        link.send_late(Duration::ZERO, version, &request);
+        self.has_lost_request = true;
+        self.shared.clients.pause_up_to(30).await;
+        Some(())
+    }
+
+    async fn add_partition(&mut self, partition: i32) -> Option<()> {
         if self.is_older() {
             let (producer_id, epoch) = self.identity?;
             let topics = vec![
@@ -266,6 +290,11 @@ impl Producer {
             let answer = self.ask(OF_TRANSACTION, (3, &request), code).await;
             self.heed(code(&answer))?;
         }
+        Some(())
+    }
+
+    async fn produce(&mut self, id: Id, partition: i32) -> Option<()> {
+        self.add_partition(partition).await?;
         let (request, version) = (self.produce_request(id, partition), self.produce_version());
         loop {
             let link = &mut self.leaders[partition as usize];
@@ -313,14 +342,18 @@ impl Producer {
         self.heed(code(&answer))
     }
 
-    async fn end(&mut self, commits: bool) -> Option<()> {
+    fn end_request(&self, commits: bool) -> Option<(i16, EndTxnRequest)> {
         let (producer_id, epoch) = self.identity?;
         let request = EndTxnRequest::default()
             .with_transactional_id(self.name.clone().into())
             .with_producer_id(producer_id.into())
             .with_producer_epoch(epoch)
             .with_committed(commits);
-        let version = if self.is_older() { 3 } else { 5 };
+        Some((if self.is_older() { 3 } else { 5 }, request))
+    }
+
+    async fn end(&mut self, commits: bool) -> Option<()> {
+        let (version, request) = self.end_request(commits)?;
         let answer = self.ask(OF_TRANSACTION, (version, &request), |it| it.error_code).await;
         self.heed(answer.error_code)?;
         if !self.is_older() {

@@ -139,7 +139,7 @@ impl Reading {
         let id = (value.get_u8(), value.get_i64());
         ledger.seen(id);
         match key.len() {
-            1 => drop(self.latest.insert(id.0, id.1)),
+            4 => drop(self.latest.insert(id.0, id.1)),
             _ => assert!(self.visible.insert(id), "{id:?} is doubled"),
         }
     }
