@@ -37,7 +37,7 @@ CHECKS: dict[str, tuple[str, str, list[str], bool]] = {
     "kafka-python-suite": ("suite", "check", ["openssl"], True),
     "franz-go-suite": ("go_clients", "franz_go_suite", ["go"], False),
     "kafka-go-users": ("go_clients", "kafka_go_users", ["go"], False),
-    "transactions": ("transactions", "check", ["java", "mvn"], True),
+    "transactions": ("transactions", "check", ["java", "javac", "mvn", "npm"], True),
     "applications": ("applications", "check", ["java", "mvn"], True),
     "moving-in": ("moving_in", "check", ["java", "mvn"], True),
     "same": ("go_clients", "same", ["java", "mvn", "go"], False),

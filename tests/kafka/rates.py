@@ -64,6 +64,7 @@ class Run:
 
     records: int
     seconds: float
+    p50_ms: float
     p99_ms: float
     cpu_seconds: float
     peak_bytes: int

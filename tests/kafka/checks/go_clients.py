@@ -16,6 +16,9 @@ STILL_KAFKA = {
     "group.initial.rebalance.delay.ms": 0,
     "log.initial.task.delay.ms": 86_400_000,
     "log.index.size.max.bytes": 65536,
+    "transaction.state.log.replication.factor": 1,
+    "transaction.state.log.min.isr": 1,
+    "transaction.state.log.num.partitions": 4,
 }
 KAFKA_GO = "github.com/segmentio/kafka-go@v0.4.51"
 # Patterns for franz-go's tests of features that are refused: reading `__consumer_offsets` as a topic.

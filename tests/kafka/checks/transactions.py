@@ -1,21 +1,29 @@
-"""Transactions of librdkafka, which speaks the older protocol, and of Java, which speaks that of KIP-890."""
+"""Transactions of librdkafka and kafkajs, which speak the older protocol, and of Java, which speaks that of KIP-890."""
 
 import contextlib
+import os
+import shutil
 import subprocess
+from pathlib import Path
 from typing import Any
 
 from confluent_kafka import Producer, TopicPartition
 
+from checks.applications import kill_each_node, running
 from checks.confluent import consumer, create, produce, receive, send, settings
 from checks.java_tools import tool
-from checks.rig import WAIT_S, Brokers, Rig, contains, equal, eventually, refused, unique
-from tools import java_tool
+from checks.rig import WAIT_S, Brokers, Rig, contains, equal, eventually, refused, run, unique, values
+from tools import HERE, SMALL_JVM, cached, jars, java_tool
 
 COMMITTED = {"isolation.level": "read_committed"}
 
 
 def check(rig: Rig) -> str:
-    return rig.run_steps(rig.brokers(), [isolation, offsets, fencing, timeout, tools, streams])
+    def flink(brokers: Brokers) -> None:
+        for naming in ("INCREMENTING", "POOLING"):
+            copy_with_flink(rig, brokers, naming)
+
+    return rig.run_steps(rig.brokers(), [isolation, offsets, fencing, timeout, tools, kafkajs, streams, flink])
 
 
 def begun(brokers: Brokers, name: str, timeout_ms: int = 600_000) -> Any:
@@ -99,6 +107,42 @@ def tools(brokers: Brokers) -> None:
     contains(shown(f"describe --transactional-id {name}"), "Ongoing", f"{topic}-0")
     equal(shown(f"describe-producers --topic {topic} --partition 0").split()[-1], str(first))
     producer.abort_transaction(WAIT_S)
+
+
+def kafkajs(brokers: Brokers) -> None:
+    source = HERE / "kafkajs"
+
+    def install(folder: Path) -> None:
+        shutil.copy(source / "package.json", folder)
+        run(["npm", "install", "--no-audit", "--no-fund", "--ignore-scripts"], cwd=folder)
+
+    modules = cached("kafkajs", [source / "package.json"], install) / "node_modules"
+    run(["node", str(source / "transactions.cjs"), brokers.bootstrap, create(brokers)], env={**os.environ, "NODE_PATH": str(modules)})
+
+
+def copy_with_flink(rig: Rig, brokers: Brokers, naming: str) -> None:
+    """The job fails now and then, each node is killed in turn, and the output is the input."""
+    source, sink, home = create(brokers), create(brokers), brokers.folder / "flink"
+    path = f"{jars('flink', HERE / 'flink' / 'pom.xml')}/*:{home}"
+    run(["javac", "-Xlint:all,-path,-classfile", "-Werror", "-cp", path, "-d", str(home), str(HERE / "flink" / "Copy.java")])
+    producer = Producer(settings(brokers, {"enable.idempotence": True}))
+    sent: list[str] = []
+
+    def write() -> None:
+        lines = [*values(2_000, unique("before")), unique("fail"), *values(2_000, unique("after"))]
+        send(producer, source, lines)
+        sent.extend(lines)
+
+    def is_copied() -> None:
+        equal([it.decode() for it in read(brokers, sink, len(sent))], sent)
+
+    with running(["java", *SMALL_JVM, "-Xmx1g", "-cp", path, "Copy", brokers.bootstrap, source, sink, naming], home):
+        write()
+        is_copied()
+        for cluster in rig.clusters:
+            kill_each_node(cluster, write)
+        write()
+        is_copied()
 
 
 def streams(brokers: Brokers) -> None:

@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::commands::{Change, Command, Decision, Named, Page, Question};
+use super::machine::IDS_MAX;
 use super::markers::Markers;
 use super::{PARTITIONS, propose};
 use crate::cluster::Cluster;
@@ -26,6 +27,8 @@ const TIMEOUT_POLL: Duration = Duration::from_secs(1);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(600);
 /// An id lasts this long without a transaction, as in Kafka.
 const IDLE_MAX_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
+/// Or at least this long, while its coordinator is more than half full.
+const IDLE_MIN_MS: u64 = 60 * 60 * 1_000;
 
 struct Duty {
     cluster: Arc<Cluster>,
@@ -130,15 +133,14 @@ impl Duty {
     async fn forget_idle(&self) -> Infallible {
         loop {
             sleep(SWEEP_INTERVAL).await;
-            let mut after = String::new();
+            let (mut all, mut after) = (Vec::new(), String::new());
             while let page @ [.., last] = &self.read(Question::All(after.clone())).await[..] {
                 after.clone_from(&last.id);
-                let now_ms = self.cluster.expiry_ms();
-                for Named { id, row } in page {
-                    if row.is_idle() && now_ms.saturating_sub(row.used_ms) > IDLE_MAX_MS {
-                        self.change(id, Change::Expire(row.used_ms)).await;
-                    }
-                }
+                let idle = page.iter().filter(|it| it.row.is_idle());
+                all.extend(idle.map(|it| (it.row.used_ms, it.id.clone())));
+            }
+            for (used_ms, id) in expired(all, self.cluster.expiry_ms()) {
+                self.change(&id, Change::Expire(used_ms)).await;
             }
         }
     }
@@ -174,4 +176,13 @@ impl Duty {
         }
         is_applied
     }
+}
+
+/// Those to forget of the `idle` ids, each with the time of its last use. Flink takes a new id for each checkpoint.
+pub(super) fn expired<T: Ord>(mut idle: Vec<(u64, T)>, now_ms: u64) -> Vec<(u64, T)> {
+    idle.sort_unstable();
+    let surplus = idle.len().saturating_sub(IDS_MAX / 2);
+    let idle_for = |ms| idle.partition_point(|(used_ms, _)| now_ms.saturating_sub(*used_ms) > ms);
+    idle.truncate(idle_for(IDLE_MAX_MS).max(idle_for(IDLE_MIN_MS).min(surplus)));
+    idle
 }

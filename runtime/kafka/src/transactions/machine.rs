@@ -16,7 +16,7 @@ use crate::protocol::ErrorCode;
 
 const ROW: u8 = b't';
 /// Of one partition.
-const IDS_MAX: usize = 65_536;
+pub const IDS_MAX: usize = 65_536;
 /// Of a page. With participants it has fewer.
 const PAGE_ROWS_MAX: usize = 1_000;
 const WHOLE_ROWS_MAX: usize = 32;

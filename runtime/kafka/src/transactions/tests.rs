@@ -1,6 +1,8 @@
 //! The rules of one transactional id. The simulator's workload `transactions` has the rest.
 
 use super::commands::{Add, Decide, Init};
+use super::duty::expired;
+use super::machine::IDS_MAX;
 use super::row::{AMBIGUOUS, Moment, PARTICIPANTS_MAX, Phase, Row};
 use crate::participant::{PartitionId, Producer};
 use crate::protocol::ErrorCode;
@@ -98,4 +100,18 @@ fn a_restore_fences_the_producer_and_its_successor_gets_another_id() {
     assert_eq!(row.init(init(None), AT), Err(ErrorCode::CONCURRENT_TRANSACTIONS));
     row.complete(row.number);
     assert_eq!((row.init(init(None), WITH_SPARE), row.producer), (Ok(()), Producer::new(8, 0)));
+}
+
+#[test]
+fn idle_ids_last_a_week_unless_their_coordinator_fills() {
+    const HOUR_MS: u64 = 3_600_000;
+    const NOW_MS: u64 = 1_000 * HOUR_MS;
+    let forgotten = |fresh: usize| {
+        let hours = [2, 169, 167].into_iter().chain(std::iter::repeat_n(1, fresh));
+        let idle = hours.map(|hours| (NOW_MS - hours * HOUR_MS, hours)).collect();
+        Vec::from_iter(expired(idle, NOW_MS).into_iter().map(|(_, hours)| hours))
+    };
+    assert_eq!(forgotten(0), [169]);
+    assert_eq!(forgotten(IDS_MAX / 2 - 1), [169, 167]);
+    assert_eq!(forgotten(IDS_MAX), [169, 167, 2]);
 }

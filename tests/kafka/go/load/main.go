@@ -1,8 +1,9 @@
-// The client of rates.py. It takes little of the cores that it shares with the servers.
+// The client of rates.py and commits.py. It takes little of the cores that it shares with the servers.
 //
 //	load -brokers B -topic T -for 6s produce       as fast as the servers answer
 //	load -brokers B -topic T -for 5s follow        at -rate, with a consumer at the end of the topic
 //	load -brokers B -topic T -records N read       from the start
+//	load -brokers B -topic T -for 6s commit        -producers commit transactions of -records records, one to a partition
 //
 // Records have keys, and producers are idempotent with acks=all. The result is one line of JSON. Any failed record ends it with 1.
 package main
@@ -14,10 +15,12 @@ import (
 	"encoding/json"
 	"errors"
 	"flag"
+	"fmt"
 	"log"
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -31,25 +34,27 @@ const (
 )
 
 var (
-	brokers  = flag.String("brokers", "", "addresses, with commas between them")
-	topic    = flag.String("topic", "", "it must exist")
-	duration = flag.Duration("for", 6*time.Second, "how long records are produced")
-	rate     = flag.Int("rate", 2000, "records per second of follow")
-	records  = flag.Int("records", 0, "how many to read")
+	brokers   = flag.String("brokers", "", "addresses, with commas between them")
+	topic     = flag.String("topic", "", "it must exist")
+	duration  = flag.Duration("for", 6*time.Second, "how long records are produced")
+	rate      = flag.Int("rate", 2000, "records per second of follow")
+	records   = flag.Int("records", 0, "how many to read, or to write in a transaction")
+	producers = flag.Int("producers", 1, "of commit")
 )
 
 type result struct {
 	Records int     `json:"records"`
 	Seconds float64 `json:"seconds"`
-	// From when a record was due until the consumer had it.
+	// From when a record was due until the consumer had it; or from a transaction's first record until its commit.
+	P50Millis float64 `json:"p50_ms"`
 	P99Millis float64 `json:"p99_ms"`
 }
 
 func main() {
 	flag.Parse()
-	load, isKnown := map[string]func(context.Context) result{"produce": produce, "follow": follow, "read": read}[flag.Arg(0)]
+	load, isKnown := map[string]func(context.Context) result{"produce": produce, "follow": follow, "read": read, "commit": commit}[flag.Arg(0)]
 	if !isKnown {
-		log.Fatalf("load %q: must be produce, follow or read", flag.Arg(0))
+		log.Fatalf("load %q: must be produce, follow, read or commit", flag.Arg(0))
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), *duration+patience)
 	defer cancel()
@@ -74,11 +79,11 @@ type producer struct {
 	sent   int
 }
 
-func newProducer(linger time.Duration) *producer {
+func newProducer(linger time.Duration, options ...kgo.Opt) *producer {
 	value := make([]byte, recordBytes)
 	rand.Read(value)
-	client := connect(kgo.DefaultProduceTopic(*topic), kgo.ProducerLinger(linger),
-		kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.MaxBufferedRecords(bufferedBytes/recordBytes))
+	client := connect(append(options, kgo.DefaultProduceTopic(*topic), kgo.ProducerLinger(linger),
+		kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.MaxBufferedRecords(bufferedBytes/recordBytes))...)
 	return &producer{client: client, value: value}
 }
 
@@ -115,9 +120,49 @@ func follow(ctx context.Context) result {
 			delays = append(delays, time.Since(began)-due)
 		}
 	})
+	return withDelays(result{Records: count, Seconds: time.Since(began).Seconds()}, delays)
+}
+
+func withDelays(r result, delays []time.Duration) result {
 	slices.Sort(delays)
-	p99 := delays[len(delays)*99/100]
-	return result{Records: count, Seconds: time.Since(began).Seconds(), P99Millis: p99.Seconds() * 1e3}
+	r.P50Millis, r.P99Millis = delays[len(delays)/2].Seconds()*1e3, delays[len(delays)*99/100].Seconds()*1e3
+	return r
+}
+
+// Each producer's first transaction is not counted: it finds the coordinator.
+func commit(ctx context.Context) result {
+	var ready, done sync.WaitGroup
+	ready.Add(*producers)
+	delays := make([][]time.Duration, *producers)
+	for number := range delays {
+		done.Go(func() {
+			// After CONCURRENT_TRANSACTIONS the default pause is 20 ms, which would be most of Kafka's time.
+			writer := newProducer(0, kgo.TransactionalID(fmt.Sprint(*topic, "-", number)),
+				kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ConcurrentTransactionsBackoff(time.Millisecond))
+			writer.transact(ctx)
+			ready.Done()
+			ready.Wait()
+			for began := time.Now(); time.Since(began) < *duration; {
+				delays[number] = append(delays[number], writer.transact(ctx))
+			}
+		})
+	}
+	ready.Wait()
+	began := time.Now()
+	done.Wait()
+	all := slices.Concat(delays...)
+	return withDelays(result{Records: len(all) * *records, Seconds: time.Since(began).Seconds()}, all)
+}
+
+func (p *producer) transact(ctx context.Context) time.Duration {
+	began, all := time.Now(), make([]*kgo.Record, *records)
+	for partition := range all {
+		all[partition] = &kgo.Record{Partition: int32(partition), Value: p.value}
+	}
+	must(p.client.BeginTransaction())
+	must(p.client.ProduceSync(ctx, all...).FirstErr())
+	must(p.client.EndTransaction(ctx, kgo.TryCommit))
+	return time.Since(began)
 }
 
 func read(ctx context.Context) result {

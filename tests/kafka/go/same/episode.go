@@ -37,12 +37,15 @@ type episode struct {
 	results  *report
 	verbose  bool
 	// What is unusual about the next request.
-	notes     []string
-	topics    map[string]*topic
-	trimmed   map[place]bool
-	producers []*producer
-	group     group
-	barriers  int
+	notes       []string
+	topics      map[string]*topic
+	trimmed     map[place]bool
+	producers   []*producer
+	group       group
+	barriers    int
+	transactors []*transactor
+	// Whether those speak the protocol of KIP-890.
+	raisesEpochs bool
 }
 
 func newEpisode(seed uint64, addresses [2]string, versions map[int16]versionRange, results *report, verbose bool) *episode {
@@ -74,6 +77,8 @@ func (e *episode) run() {
 	if e.seed%defaultsEvery == 0 {
 		main = e.defaultsSteps()
 		defer e.unsetDefaults()
+	} else if e.seed%transactionsEvery == 1 {
+		main = e.transactionSteps()
 	}
 	for range stepsPerEpisode {
 		if e.chance(85) {
@@ -184,5 +189,6 @@ func sameOutcomes(kafka, polyraft fields) bool {
 
 func onlyReads(request kmsg.Request) bool {
 	return slices.Contains([]kmsg.Key{kmsg.Metadata, kmsg.DescribeConfigs, kmsg.Fetch, kmsg.ListOffsets, kmsg.OffsetFetch,
-		kmsg.OffsetForLeaderEpoch, kmsg.DescribeGroups, kmsg.ListGroups, kmsg.Heartbeat, kmsg.FindCoordinator}, kmsg.Key(request.Key()))
+		kmsg.OffsetForLeaderEpoch, kmsg.DescribeGroups, kmsg.ListGroups, kmsg.Heartbeat, kmsg.FindCoordinator,
+		kmsg.DescribeTransactions, kmsg.ListTransactions}, kmsg.Key(request.Key()))
 }

@@ -24,7 +24,7 @@ var (
 	notCompared = []string{"Version", "UnknownTags", "ThrottleMillis", "ErrorMessage", "Documentation", "TopicID", "ClusterID",
 		"Brokers", "ControllerID", "ClientHost", "SessionID", "CurrentLeader", "ConfigSynonyms", "Port"}
 	// A topic, or else the first of these that a struct has, identifies it in a list. The order of a list is not compared.
-	identifying = []string{"Partition", "Group", "ResourceName", "Name", "MemberID", "Key"}
+	identifying = []string{"Partition", "Group", "ResourceName", "Name", "MemberID", "Key", "TransactionalID", "FirstOffset"}
 	began       = time.Now()
 )
 
@@ -128,7 +128,7 @@ func (f *flattener) scalar(name string, field reflect.Value, at place) string {
 		return f.side.producerName(field.Int())
 	case name == "LeaderEpoch" && f.key != kmsg.OffsetFetch:
 		return f.side.epochName(int32(field.Int()), at)
-	case name == "Timestamp" || name == "LogAppendTime":
+	case name == "Timestamp" || name == "StartTimestamp" || name == "LogAppendTime":
 		return timeName(field.Int())
 	}
 	return text(field)

@@ -1,0 +1,61 @@
+// Aborts, commits and fences with kafkajs, and reads the result. Arguments: brokers, and an empty topic with one partition.
+
+const assert = require("node:assert/strict");
+const { argv } = require("node:process");
+const { Kafka, logLevel } = require("kafkajs");
+
+const [brokers, topic] = argv.slice(2);
+const kafka = new Kafka({ brokers: brokers.split(","), logLevel: logLevel.NOTHING });
+
+async function connected() {
+  const producer = kafka.producer({ transactionalId: topic, idempotent: true, maxInFlightRequests: 1 });
+  await producer.connect();
+  return producer;
+}
+
+/**
+ * An open transaction with one record and one offset.
+ * @param {import("kafkajs").Producer} producer
+ * @param {string} value
+ */
+async function written(producer, value) {
+  const transaction = await producer.transaction();
+  await transaction.send({ topic, messages: [{ value }] });
+  await transaction.sendOffsets({ consumerGroupId: topic, topics: [{ topic, partitions: [{ partition: 0, offset: value }] }] });
+  return transaction;
+}
+
+/** @param {string} last */
+async function readUpTo(last) {
+  const consumer = kafka.consumer({ groupId: `${topic}-reader` });
+  await consumer.subscribe({ topic, fromBeginning: true });
+  /** @type {string[]} */
+  const values = [];
+  await new Promise((resolve, reject) => {
+    /** @type {import("kafkajs").EachMessageHandler} */
+    const eachMessage = async ({ message }) => {
+      values.push(String(message.value));
+      if (values.at(-1) === last) resolve(undefined);
+    };
+    consumer.run({ eachMessage }).catch(reject);
+  });
+  await consumer.disconnect();
+  return values;
+}
+
+async function main() {
+  const [old, successor, admin] = [await connected(), await connected(), kafka.admin()];
+  await (await written(old, "1")).abort();
+  await (await written(old, "2")).commit();
+  const fenced = await written(old, "3");
+  await (await written(successor, "4")).commit();
+  await assert.rejects(fenced.commit(), { type: "INVALID_PRODUCER_EPOCH" });
+  // It begins once the one before is complete.
+  await (await written(successor, "5")).abort();
+  assert.deepEqual(await readUpTo("4"), ["2", "4"]);
+  const [{ partitions }] = await admin.fetchOffsets({ groupId: topic, topics: [topic] });
+  assert.equal(partitions[0].offset, "4");
+  await Promise.all([old, successor, admin].map((it) => it.disconnect()));
+}
+
+main();
