@@ -3,7 +3,7 @@
 //! ```text
 //! sim --seed N [--count M] [--jobs J] [--trace] [--workload core|faults|bootstrap|snapshots|members|careless|topics|
 //!     sessions|disasters|comparisons|files|damage|lasting|absence|waits|kafka|compaction|transactions|etcd|backups]
-//! sim --controls [--jobs J] [--workload …]
+//! sim --controls [--jobs J] [--workload … [--variant NAME]]
 //! sim scale [--nodes N] [--partitions A,B,…] [--voters V]
 //! ```
 //!
@@ -30,6 +30,8 @@ struct Arguments {
     jobs: u64,
     is_traced: bool,
     has_controls: bool,
+    /// A part of the names of the broken variants to run.
+    variant: String,
     /// `None` simulates the core.
     workload: Option<Workload>,
 }
@@ -41,6 +43,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
         jobs: 1,
         is_traced: false,
         has_controls: false,
+        variant: String::new(),
         workload: None,
     };
     while let Some(word) = words.next() {
@@ -54,6 +57,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
             "--jobs" => parsed.jobs = number()?,
             "--trace" => parsed.is_traced = true,
             "--controls" => parsed.has_controls = true,
+            "--variant" => parsed.variant = words.next().unwrap_or_default(),
             "--workload" | "--depth" => {
                 parsed.workload = workload(&words.next().unwrap_or_default())?
             }
@@ -146,9 +150,14 @@ fn run_nodes(arguments: &Arguments, workload: Workload) -> ExitCode {
     if failures == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn run_node_controls(jobs: u64, workload: Workload) -> ExitCode {
-    let (all, missed) = (nodes::Sabotage::of(workload), AtomicU64::new(0));
-    spread(jobs, all.len() as u64, |at| {
+fn run_node_controls(Arguments { jobs, variant, .. }: &Arguments, workload: Workload) -> ExitCode {
+    let (mut all, missed) = (nodes::Sabotage::of(workload).to_vec(), AtomicU64::new(0));
+    all.retain(|it| format!("{it:?}").contains(variant));
+    if all.is_empty() {
+        println!("{} has no variant {variant:?}", workload.name());
+        return ExitCode::FAILURE;
+    }
+    spread(*jobs, all.len() as u64, |at| {
         let sabotage = all[at as usize];
         match sabotage.catch(workload) {
             Ok((seed, why)) => {
@@ -219,6 +228,6 @@ fn main() -> ExitCode {
         (None, false) => run_seeds(&arguments),
         (None, true) => run_controls(arguments.jobs),
         (Some(workload), false) => run_nodes(&arguments, workload),
-        (Some(workload), true) => run_node_controls(arguments.jobs, workload),
+        (Some(workload), true) => run_node_controls(&arguments, workload),
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use polyraft::Term;
 
-use super::{check_right, code};
+use super::check_right;
 use crate::consumers::coordinator::{Coordinator, answer, now};
 use crate::consumers::coordinators::Coordinators;
 use crate::consumers::group::{Identity, Join, member_id};

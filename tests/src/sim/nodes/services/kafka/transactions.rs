@@ -105,7 +105,7 @@ impl Simulated for Transactions {
     }
 
     async fn disturb(&mut self, world: &mut World) {
-        if !world.dice.per_mille(200) {
+        if !world.dice.per_mille(300) {
             return;
         }
         let folder =

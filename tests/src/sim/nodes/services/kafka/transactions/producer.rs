@@ -73,12 +73,12 @@ impl Producer {
     pub async fn run(mut self, client: Client) {
         let clients = self.shared.clients.clone();
         while !clients.is_ending() {
-            match self.transaction(clients.below(4) > 0).await {
+            match self.transaction(!self.at_times(3)).await {
                 Some(Fate::Committed) => clients.step(client, String::new),
                 Some(_) => clients.note("aborted", || format!("producer {}", self.number)),
                 None => clients.note("fenced", || format!("producer {}", self.number)),
             }
-            clients.pause_up_to(200).await;
+            clients.pause_up_to(if clients.is_turbulent() { 200 } else { 1_500 }).await;
         }
     }
 

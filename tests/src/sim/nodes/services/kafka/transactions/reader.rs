@@ -54,10 +54,10 @@ impl Reader {
             if reading.position > before {
                 clients.step(client, || format!("at {}", reading.position));
             }
-            if reading.position >= reading.stable && clients.below(40) == 0 {
+            if reading.position >= reading.stable && clients.below(60) == 0 {
                 reading = Reading::default();
             }
-            clients.pause_up_to(100).await;
+            clients.pause_up_to(if clients.is_turbulent() { 100 } else { 500 }).await;
         }
     }
 
