@@ -39,7 +39,7 @@ lint_scripts() {
     files '*.py' | xargs "$bin/ruff" check --no-cache --config .ci/ruff.toml
     files '*.py' ':!tests' | MYPYPATH=tests/kafka xargs "$bin/mypy" --strict --cache-dir "$CARGO_TARGET_DIR/ci/mypy"
     MYPYPATH=tests/kafka "$bin/mypy" --strict --cache-dir "$CARGO_TARGET_DIR/ci/mypy" tests/disks tests/e2e/series.py \
-        tests/costs/check.py tests/kafka/{backup_cost,space,lasting,throttled,rates,console,commits,copier}.py
+        tests/costs/check.py tests/kafka/{backup_cost,space,lasting,throttled,rates,console,commits,copier,soak}.py
     git grep --untracked -lE '^#(!.*[/ ](ba)?sh$| shellcheck shell=)' -- ':!*.md' ':!*.rs' ':!*.py' |
         xargs "$bin/shellcheck" --external-sources --source-path=SCRIPTDIR
 }

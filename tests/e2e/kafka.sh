@@ -7,4 +7,4 @@ set -euo pipefail
 source "$(dirname "$0")/setup.sh"
 
 TMPDIR="$scratch" timeout "$((2 * SLICE_MAX_S))" tests/kafka/check.py --binary "$POLYRAFT" \
-    tools:console,groups,performance confluent kcat:codecs_and_acks secure:grants,listeners transactions:isolation,offsets,fencing,tools
+    tools:console,groups,performance confluent kcat:codecs_and_acks secure:grants,listeners transactions:isolation,spread,offsets,fencing,tools

@@ -13,6 +13,7 @@ from checks.applications import kill_each_node, running
 from checks.confluent import consumer, create, produce, receive, send, settings
 from checks.java_tools import tool
 from checks.rig import WAIT_S, Brokers, Rig, contains, equal, eventually, refused, run, unique, values
+from raw_client import Client
 from tools import HERE, SMALL_JVM, cached, jars, java_tool
 
 COMMITTED = {"isolation.level": "read_committed"}
@@ -23,7 +24,7 @@ def check(rig: Rig) -> str:
         for naming in ("INCREMENTING", "POOLING"):
             copy_with_flink(rig, brokers, naming)
 
-    return rig.run_steps(rig.brokers(), [isolation, offsets, fencing, timeout, tools, kafkajs, streams, flink])
+    return rig.run_steps(rig.brokers(), [isolation, spread, offsets, fencing, timeout, tools, kafkajs, streams, flink])
 
 
 def begun(brokers: Brokers, name: str, timeout_ms: int = 600_000) -> Any:
@@ -60,6 +61,16 @@ def isolation(brokers: Brokers) -> None:
     equal(read(brokers, topic, 3), [b"before", b"slow", b"quick"])
 
 
+def spread(brokers: Brokers) -> None:
+    """Each broker has the only replica of one topic, so the coordinator has none of the others."""
+    topics, producer = [unique("spread") for _ in brokers.ids], begun(brokers, unique("spread"))
+    for topic, broker in zip(topics, brokers.ids):
+        Client(brokers.bootstrap).create_topic(topic, 1, {"min.insync.replicas": 1}, [broker])
+        send(producer, topic, ["one"])
+    producer.commit_transaction(WAIT_S)
+    eventually(lambda: equal([stable_offset(brokers, topic) for topic in topics], [2] * len(topics)))
+
+
 def offsets(brokers: Brokers) -> None:
     topic, producer = create(brokers), begun(brokers, unique("offsets"))
     with consumer(brokers, more=COMMITTED) as reader:
@@ -89,6 +100,8 @@ def timeout(brokers: Brokers) -> None:
     equal(read(brokers, topic, 1), [b"plain"])
     refused(lambda: producer.commit_transaction(WAIT_S), "FENCED")
     refused(lambda: begun(brokers, unique("long"), timeout_ms=900_001), "INVALID_TRANSACTION_TIMEOUT")
+    if brokers.is_polyraft:
+        refused(lambda: begun(brokers, "i" * 513), "513 bytes")
 
 
 def tools(brokers: Brokers) -> None:
@@ -106,6 +119,7 @@ def tools(brokers: Brokers) -> None:
     contains(shown("list"), name, "Ongoing")
     contains(shown(f"describe --transactional-id {name}"), "Ongoing", f"{topic}-0")
     equal(shown(f"describe-producers --topic {topic} --partition 0").split()[-1], str(first))
+    equal(shown("find-hanging --broker-id 1").split()[-1], "Duration(min)")
     producer.abort_transaction(WAIT_S)
 
 

@@ -213,7 +213,8 @@ fn compaction_keeps_the_last_value_of_each_key() {
 
 #[test]
 fn transactions_are_whole_and_none_hangs() {
-    let needed = ["held up", "aborted", "fenced", "stalled", "restored", "topic restored"];
+    let restores = ["restored", "topic restored", "coordinators restored"];
+    let needed = [&restores[..], &["held up", "aborted", "fenced", "stalled"]].concat();
     assert_holds(Workload::Transactions, 15, &needed);
 }
 

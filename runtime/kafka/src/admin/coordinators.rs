@@ -88,11 +88,11 @@ fn partition_of_group(caller: &Caller, group: &str) -> Result<u32, Refusal> {
 fn partition_of_id(cluster: &Arc<Cluster>, caller: &Caller, id: &str) -> Result<u32, Refusal> {
     let may = Transactions::new(cluster.clone()).check_may(caller, Operation::Describe, id);
     may.map_err(|why| (ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, why))?;
-    transactions::checked_partition_of(id).map_err(|code| {
-        (
-            code,
-            format!("the transactional id has {} bytes; 1 to {ID_BYTES_MAX} are allowed", id.len()),
-        )
+    // After any other code, librdkafka asks again until its time is up.
+    transactions::checked_partition_of(id).map_err(|_| {
+        let why =
+            format!("the transactional id has {} bytes; 1 to {ID_BYTES_MAX} are allowed", id.len());
+        (ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, why)
     })
 }
 

@@ -91,6 +91,7 @@ fn acl(
         2 => "topic",
         3 => "group",
         4 => "cluster",
+        5 => "transactional id",
         _ => "other",
     };
     let prefix = if pattern_type == 4 { " prefix" } else { "" };

@@ -107,25 +107,26 @@ fn commit(
     if is_fenced {
         return Ok(Response::Rejected(answer.encode_to_vec().into()));
     }
-    if let Some(ticket) = commit.ticket {
-        let Some(code) = pending::add(state, group, ticket, commit.offsets, context)? else {
-            return Ok(Response::Accepted(Bytes::new()));
-        };
-        return Ok(Response::Rejected(
-            Committed { error: code.0.into(), ..answer }.encode_to_vec().into(),
-        ));
-    }
-    let mut written = BTreeSet::new();
-    for (position, PartitionOffset { partition, offset }) in (0..).zip(commit.offsets) {
-        let key = OffsetKey { group, incarnation, partition }.encode();
-        if commit.is_disk_full && state.get(&key)?.is_none() {
-            answer.skipped.push(position);
-        } else {
-            put(state, &key, &Offset { committed_ms: context.time_ms, ..offset })?;
-            written.insert(partition);
+    let (key, mut offsets) =
+        (|partition| OffsetKey { group, incarnation, partition }.encode(), Vec::new());
+    for (position, it) in (0..).zip(commit.offsets) {
+        match commit.is_disk_full && state.get(&key(it.partition))?.is_none() {
+            true => answer.skipped.push(position),
+            false => offsets.push(it),
         }
     }
-    pending::drop_where(state, group, |it| written.contains(&it.partition))?;
+    if let Some(ticket) = commit.ticket {
+        if let Some(code) = pending::add(state, group, ticket, offsets, context)? {
+            answer.error = code.0.into();
+            return Ok(Response::Rejected(answer.encode_to_vec().into()));
+        }
+    } else {
+        let written = BTreeSet::from_iter(offsets.iter().map(|it| it.partition));
+        for PartitionOffset { partition, offset } in offsets {
+            put(state, &key(partition), &Offset { committed_ms: context.time_ms, ..offset })?;
+        }
+        pending::drop_where(state, group, |it| written.contains(&it.partition))?;
+    }
     Ok(Response::Accepted(answer.encode_to_vec().into()))
 }
 

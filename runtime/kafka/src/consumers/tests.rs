@@ -411,7 +411,10 @@ async fn invalid_joins_and_transactional_ids_are_refused() {
         FindCoordinatorRequest { key: "t".repeat(513), key_type: 1, ..Default::default() },
     )
     .await;
-    assert_eq!((found.error_code, found.node_id), (ErrorCode::INVALID_REQUEST, -1));
+    assert_eq!(
+        (found.error_code, found.node_id),
+        (ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, -1)
+    );
 }
 
 #[tokio::test]

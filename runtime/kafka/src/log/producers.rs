@@ -26,7 +26,7 @@ impl Logs {
                         .then_some(it)
                         .ok_or(ErrorCode::INVALID_REQUEST)
                 });
-                replicas.push((topic.and_then(|topic| self.leader(topic, index, -1)), ()));
+                replicas.push((topic.and_then(|topic| self.replica(topic, index, -1)), ()));
             }
         }
         let mut found = on_each(replicas, TIMEOUTS.1, |replica, ()| producers_of(replica)).await;

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use polyraft::{Registry, Topic};
+use polyraft_service::mutation::may_pause;
 
 use super::Logs;
 use super::produce::refusal;
@@ -63,6 +64,7 @@ impl Logs {
                 self.transactions.tickets(id, producer, &unknown, version >= ADDS_PARTITIONS);
             tickets.extend(unknown.iter().copied().zip(Box::pin(confirmed).await));
         }
+        may_pause().await;
         Tickets(tickets)
     }
 }

@@ -109,8 +109,9 @@ impl Index<'_> {
             }
         }
         if let Some(from) = query.counted_from.map(|from| from.max(self.head.start)) {
+            let (segments, stable) = (self.segments_from(from), answer.stable());
             answer.records =
-                Some(self.segments_from(from).map(|it| it.end - it.base.max(from)).sum());
+                Some(segments.map(|it| (it.end.min(stable) - it.base.max(from)).max(0)).sum());
         }
         if query.max_timestamp {
             let from = query.offset.unwrap_or(0).max(self.head.start);

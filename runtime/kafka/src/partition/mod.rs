@@ -128,7 +128,7 @@ impl Partition {
         Self { group }
     }
 
-    /// The records from `offset` on, as this node's replica has them, or else the nearest.
+    /// The records from `offset` up to the last stable one, as this node's replica has them, or else the nearest.
     pub async fn stale_count(&self, offset: i64) -> Result<i64, ReadError> {
         let answer =
             self.ask_stale(Query { counted_from: Some(offset), ..Query::default() }).await?;

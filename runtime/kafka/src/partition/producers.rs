@@ -102,7 +102,13 @@ pub fn admit(
     if header.producer_id < 0 {
         return Ok(Verdict::Append);
     }
-    let known = PRODUCERS.get::<Producer>(state, header.producer_id)?;
+    let known = match number {
+        Some(_) => transactional(state, header.producer_id, tail)?,
+        None => PRODUCERS.get::<Producer>(state, header.producer_id)?,
+    };
+    // Any writer of the topic could send it, and the producer's own batch would then count as its duplicate.
+    let is_foreign = number.is_none() && known.as_ref().is_some_and(|it| it.ended > 0);
+    let objection = objection.or(is_foreign.then_some(ErrorCode::INVALID_TXN_STATE));
     let verdict = match &known {
         Some(producer) if !producer.may_have_lost_predecessor(header, lost_until) => {
             producer.judge(header)
@@ -125,6 +131,12 @@ pub fn admit(
         PRODUCERS.put(state, header.producer_id, &producer)?;
     }
     Ok(verdict)
+}
+
+/// The row of a transactional producer. One that only plain batches have made is somebody else's.
+fn transactional(state: &dyn State, id: i64, tail: &Tail) -> Result<Option<Producer>, ApplyError> {
+    let row = PRODUCERS.get::<Producer>(state, id)?;
+    Ok(row.filter(|it| it.ended > 0 || tail.open().of(id).is_some()))
 }
 
 /// Those with an open transaction, and the first of the others.
@@ -156,7 +168,7 @@ pub fn end(
     end: &End,
     (tail, now_ms): (&Tail, u64),
 ) -> Result<bool, ApplyError> {
-    let mut producer = match PRODUCERS.get::<Producer>(state, end.producer.id)? {
+    let mut producer = match transactional(state, end.producer.id, tail)? {
         Some(known) if known.ended >= end.number => return Ok(false),
         Some(known) => known,
         None => expire(state, head, (tail, now_ms)).map(|()| Producer::default())?,

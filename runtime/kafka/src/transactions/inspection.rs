@@ -33,7 +33,7 @@ const LISTED_BYTES_MAX: usize = 32 << 20;
 const DESCRIBED_MAX: usize = 1_000;
 
 fn state_of(row: &Row) -> &'static str {
-    let aborts = usize::from(row.end.is_none_or(|it| !it.commits));
+    let aborts = usize::from(!row.has_committed());
     STATES[match row.phase() {
         Phase::Empty => 0,
         Phase::Open => 1,

@@ -143,6 +143,7 @@ impl StateMachine for TransactionsMachine {
         let change = change.ok_or_else(|| ApplyError::Decode {
             what: "transactions: an unknown command".into(),
         })?;
+        let now_ms = if Mutation::TimeoutByLogTime.is_on() { context.time_ms } else { now_ms };
         let before = self.get(state, &id)?;
         let mut row = before.clone();
         let changed =

@@ -1,12 +1,12 @@
 //! Markers: brings a transaction's end to its participants.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use polyraft::{Priority, Registry, TopicId, with_causes};
 use polyraft_service::mutation::may_pause;
 use tokio::sync::Semaphore;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, GROUPS_KIND};
 use crate::participant::{End, PartitionId};
@@ -17,20 +17,29 @@ const IN_FLIGHT_MAX: usize = 256;
 const ATTEMPT_MAX: Duration = Duration::from_secs(2);
 /// After a failed attempt: the first time, and at most.
 const RETRY_PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
-/// A warning follows this many attempts.
+/// A warning follows this many attempts, but none so soon after another.
 const ATTEMPTS_UNTOLD: u32 = 20;
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The markers of one coordinator.
 pub struct Markers {
     cluster: Arc<Cluster>,
     first_attempts: Semaphore,
     retries: Semaphore,
+    warned: Mutex<Option<Instant>>,
 }
 
 impl Markers {
     pub fn new(cluster: Arc<Cluster>) -> Arc<Self> {
         let [first_attempts, retries] = [IN_FLIGHT_MAX; 2].map(Semaphore::new);
-        Arc::new(Self { cluster, first_attempts, retries })
+        Arc::new(Self { cluster, first_attempts, retries, warned: Mutex::default() })
+    }
+
+    fn may_warn(&self) -> bool {
+        let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
+        let may = warned.is_none_or(|at| at.elapsed() > WARNING_INTERVAL);
+        *warned = may.then(Instant::now).or(*warned);
+        may
     }
 
     /// Returns once `participant` has applied `end`, or exists no more.
@@ -42,7 +51,7 @@ impl Markers {
                 if attempts == 0 { &self.first_attempts } else { &self.retries }.acquire().await;
             let Err(error) = attempt(&self.cluster, participant, &end).await else { return };
             drop(turn);
-            if attempts == ATTEMPTS_UNTOLD {
+            if attempts >= ATTEMPTS_UNTOLD && self.may_warn() {
                 let registry = self.cluster.node.metadata();
                 let topic = registry
                     .topic_by_id(TopicId::new(participant.topic()))
@@ -68,15 +77,17 @@ pub async fn attempt(
 ) -> Result<bool, String> {
     let find = |registry: &Registry| {
         let topic = registry.topic_by_id(TopicId::new(participant.topic()))?;
-        Some((registry.partition(topic, participant.index)?, topic.kind() == GROUPS_KIND))
+        registry.partition(topic, participant.index).map(|_| topic.clone())
     };
     let found = match find(&cluster.node.metadata()) {
         // Only a quorum's word proves that it is deleted, or lost.
         None => find(&*cluster.node.read_metadata().await.map_err(|it| with_causes(&it))?),
         found => found,
     };
-    let Some((group, has_offsets)) = found else { return Ok(false) };
-    let group = cluster.node.group_by_id(group).ok_or("this node does not know its group yet")?;
+    let Some(topic) = found else { return Ok(false) };
+    let group = cluster.node.partition(&topic, participant.index);
+    let group = group.ok_or("this node does not know its group yet")?;
+    let has_offsets = topic.kind() == GROUPS_KIND;
     let command =
         if has_offsets { consumers::end_command(end) } else { partition::end_command(end) };
     let group =

@@ -25,7 +25,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use polyraft::{GroupHandle, Role};
-use polyraft_service::mutation::may_pause;
 use prost::Message;
 use tokio::time::{Instant, sleep};
 
@@ -112,9 +111,7 @@ impl Transactions {
             let of = |it| has(it).then(|| ticket(row.number)).ok_or(ErrorCode::INVALID_TXN_STATE);
             Ok(participants.iter().map(of).collect())
         };
-        let found = found.await;
-        may_pause().await;
-        found.unwrap_or_else(|code| vec![Err(code); participants.len()])
+        found.await.unwrap_or_else(|code| vec![Err(code); participants.len()])
     }
 
     /// The end of the id's last transaction, if that is decided.

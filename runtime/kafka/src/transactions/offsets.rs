@@ -1,5 +1,7 @@
 //! TxnOffsetCommit: an OffsetCommit with the ticket of a transaction.
 
+use polyraft_service::mutation::may_pause;
+
 use super::Transactions;
 use crate::consumers::{Coordinators, participant_of, refuse_offsets};
 use crate::participant::Producer;
@@ -27,7 +29,9 @@ pub async fn txn_offset_commit(
     let ticket = async {
         let participant = [participant_of(&groups.cluster, &group).await?];
         let tickets = transactions.tickets(&id, producer, &participant, version >= ADDS_OFFSETS);
-        tickets.await.remove(0).map(Some).map_err(|code| match code {
+        let ticket = tickets.await.remove(0);
+        may_pause().await;
+        ticket.map(Some).map_err(|code| match code {
             ErrorCode::PRODUCER_FENCED => ErrorCode::INVALID_PRODUCER_EPOCH,
             ErrorCode::INVALID_TXN_STATE if version >= WITH_ABORTABLE => {
                 ErrorCode::TRANSACTION_ABORTABLE

@@ -1,6 +1,6 @@
 //! Resolver: the leader of a participant asks the coordinator about each transaction that is open there for long.
 //!
-//! Promise: no transaction hangs, also when a restore or a recovery has made the two disagree. Otherwise this ends none.
+//! Promise: no transaction hangs, also when a restore or a recovery has made the two disagree. Otherwise this decides none.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
@@ -13,7 +13,7 @@ use polyraft_service::admin::console::Report;
 use polyraft_service::mutation::Mutation;
 use tokio::time::{Instant, sleep};
 
-use super::row::Row;
+use super::row::{Phase, Row};
 use super::{Transactions, is_led_here, markers, partition_of, row_of};
 use crate::cluster::Cluster;
 use crate::consumers;
@@ -132,14 +132,16 @@ impl Resolver {
     async fn resolve(&self, participant: PartitionId, ticket: &Ticket, row: Option<&Row>) {
         let (cluster, Ticket { producer, number, .. }) = (&self.transactions.cluster, ticket);
         let own = row.filter(|it| it.number == *number);
-        if own.is_some_and(|it| !it.is_idle()) || Mutation::NothingResolved.is_on() {
+        if own.is_some_and(|it| it.phase() == Phase::Open) || Mutation::NothingResolved.is_on() {
             return;
         }
         let abort =
             End { producer: *producer, number: *number, commits: false, time_ms: cluster.now_ms() };
         let end =
             own.and_then(|it| it.end).filter(|it| it.producer.id == producer.id).unwrap_or(abort);
-        if markers::attempt(cluster, participant, &end).await == Ok(true) {
+        let is_new = markers::attempt(cluster, participant, &end).await == Ok(true);
+        // Otherwise it has only come before the coordinator's marker.
+        if is_new && own.is_none_or(Row::is_idle) {
             self.ended.fetch_add(1, Relaxed);
             let (transactional_id, commits) = (&ticket.transactional_id, end.commits);
             tracing::warn!(

@@ -172,9 +172,11 @@ impl Row {
         at: Moment,
     ) -> Result<(), ErrorCode> {
         if self.is_retry(producer) {
-            return match commits == self.previous_commits {
-                true => self.hand_out(self.producer.epoch, at),
-                false => Err(ErrorCode::INVALID_TXN_STATE),
+            return match (self.previous_commits, commits) {
+                (true, false) => Err(ErrorCode::INVALID_TXN_STATE),
+                // It has timed out. Streams goes on after this code, and not after the other.
+                (false, true) => Err(ErrorCode::PRODUCER_FENCED),
+                _ => self.hand_out(self.producer.epoch, at),
             };
         }
         self.check(producer)?;
@@ -186,6 +188,9 @@ impl Row {
         }
         if self.phase() == Phase::Open {
             self.conclude(Producer { epoch: producer.epoch + 1, ..producer }, commits, at);
+        } else {
+            (self.began_ms, self.used_ms) = (at.now_ms, at.now_ms);
+            self.set_phase(Phase::Complete);
         }
         (self.previous, self.previous_commits) = (Some(producer), commits);
         Ok(())
@@ -204,6 +209,11 @@ impl Row {
             self.participants.clear();
             self.set_phase(Phase::Complete);
         }
+    }
+
+    /// Of the last transaction, also one that had no participant and therefore has no `end`.
+    pub fn has_committed(&self) -> bool {
+        self.end.is_some_and(|it| it.commits) && (self.previous.is_none() || self.previous_commits)
     }
 
     /// Whether the id may be forgotten.

@@ -59,7 +59,7 @@ fn a_producer_goes_on_after_its_timeout_but_commits_nothing() {
         row.time_out(row.number, AT);
         row.complete(row.number);
         assert_eq!(row.add(add(old, 1), AT), Err(ErrorCode::PRODUCER_FENCED));
-        assert_eq!(row.decide(decide(old, true), AT), Err(ErrorCode::INVALID_TXN_STATE));
+        assert_eq!(row.decide(decide(old, true), AT), Err(ErrorCode::PRODUCER_FENCED));
         row.decide(decide(old, false), WITH_SPARE).unwrap();
         assert!(row.producer != old && row.producer.epoch < i16::MAX.into());
     }

@@ -156,10 +156,21 @@ func (f *flattener) addBatches(prefix string, data []byte, at place) {
 			return
 		}
 		f.fields[fmt.Sprintf("%sBatches[%d]", prefix, b.FirstOffset)] = fmt.Sprintf(
-			"(%d records to +%d, attributes %d, %s to %s, epoch %s, producer %s/%d/%d, content %08x, intact %t)",
+			"(%d records to +%d, attributes %d, %s to %s, epoch %s, producer %s/%d/%d, content %08x, intact %t, aborted %t)",
 			b.NumRecords, b.LastOffsetDelta, b.Attributes, timeName(b.FirstTimestamp), timeName(b.MaxTimestamp),
 			f.side.epochName(b.PartitionLeaderEpoch, at), f.side.producerName(b.ProducerID), b.ProducerEpoch, b.FirstSequence,
-			crc32.ChecksumIEEE(b.Records), uint32(b.CRC) == crc32.Checksum(data[attributesAt:size], castagnoli))
+			crc32.ChecksumIEEE(b.Records), uint32(b.CRC) == crc32.Checksum(data[attributesAt:size], castagnoli), f.isAborted(b))
 		data = data[size:]
 	}
+}
+
+// isAborted takes the batches in their order, as a consumer does.
+func (f *flattener) isAborted(b kmsg.RecordBatch) bool {
+	has := func(it kmsg.FetchResponseTopicPartitionAbortedTransaction) bool {
+		return it.ProducerID == b.ProducerID && it.FirstOffset <= b.FirstOffset
+	}
+	if b.Attributes&controlBit != 0 {
+		f.aborts = slices.DeleteFunc(slices.Clone(f.aborts), has)
+	}
+	return slices.ContainsFunc(f.aborts, has)
 }

@@ -24,7 +24,7 @@ var (
 	notCompared = []string{"Version", "UnknownTags", "ThrottleMillis", "ErrorMessage", "Documentation", "TopicID", "ClusterID",
 		"Brokers", "ControllerID", "ClientHost", "SessionID", "CurrentLeader", "ConfigSynonyms", "Port"}
 	// A topic, or else the first of these that a struct has, identifies it in a list. The order of a list is not compared.
-	identifying = []string{"Partition", "Group", "ResourceName", "Name", "MemberID", "Key", "TransactionalID", "FirstOffset"}
+	identifying = []string{"Partition", "Group", "ResourceName", "Name", "MemberID", "Key", "TransactionalID"}
 	began       = time.Now()
 )
 
@@ -44,13 +44,15 @@ type flattener struct {
 	side    *side
 	key     kmsg.Key
 	fields  fields
+	// Of the fetched partition.
+	aborts []kmsg.FetchResponseTopicPartitionAbortedTransaction
 }
 
 func (e *episode) flatten(s *side, response kmsg.Response) fields {
 	if response == nil {
 		return fields{"ErrorCode": "connection closed"}
 	}
-	f := flattener{e, s, kmsg.Key(response.Key()), fields{}}
+	f := flattener{e, s, kmsg.Key(response.Key()), fields{}, nil}
 	f.addStruct("", reflect.ValueOf(response).Elem(), place{})
 	return f.fields
 }
@@ -71,6 +73,11 @@ func (f *flattener) addStruct(prefix string, value reflect.Value, at place) {
 		name, field := value.Type().Field(index).Name, value.Field(index)
 		switch {
 		case slices.Contains(notCompared, name):
+		case name == "AbortedTransactions":
+			// Kafka also lists some that have no record in the answer, so each batch's fate is compared.
+			f.aborts = field.Interface().([]kmsg.FetchResponseTopicPartitionAbortedTransaction)
+		case name == "Partitions" && at.topic == "__consumer_offsets":
+			// Each server has a hash of its own.
 		case name == "RecordBatches":
 			f.addBatches(prefix, field.Bytes(), at)
 		case field.Kind() == reflect.Struct:

@@ -22,6 +22,8 @@ var intended = []struct{ api, note, field, kafka, polyraft, reason string }{
 		"A bad value of acks is reported before a bad batch."},
 	{"Produce", "retry", "LogAppendTime", "", "-1",
 		"For a duplicate, Kafka reports the producer's timestamp as a log append time."},
+	{"EndTxn", "old epoch", "ErrorCode", "INVALID_TXN_STATE", "PRODUCER_FENCED",
+		"For a commit after an abort, which a timeout may have made. Kafka's code ends a thread of Streams."},
 	{"ListOffsets", "largest timestamp after a deletion", "", "", "",
 		"Kafka may return a record that DeleteRecords has deleted."},
 	{"OffsetCommit", "", "ErrorCode", "GROUP_ID_NOT_FOUND", "ILLEGAL_GENERATION",

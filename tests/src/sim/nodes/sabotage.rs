@@ -1,5 +1,7 @@
 //! Sabotage: the broken variants that the simulator of whole nodes must catch.
 
+use std::sync::Mutex;
+
 use polyraft_core::mutation::Mutation;
 use polyraft_service::mutation::Mutation as ServiceMutation;
 
@@ -312,7 +314,7 @@ impl Sabotage {
             let Some(failure) = Run { sabotage: Some(self), ..run }.play().failure else {
                 continue;
             };
-            return match run.play().failure {
+            return match failure_of_control(run) {
                 Some(failure) => Err(format!("{failure}\n  {}", run.command())),
                 None if failure.contains(symptom) => Ok((run.seed, failure)),
                 None => Err(format!("seed {} fails for another reason: {failure}", run.seed)),
@@ -332,4 +334,18 @@ impl Sabotage {
             _ => None,
         }
     }
+}
+
+/// Of a run without a variant. Many variants are caught by the same seed, which is played once if it passes.
+fn failure_of_control(run: Run) -> Option<String> {
+    static PASSED: Mutex<Vec<(Workload, u64)>> = Mutex::new(Vec::new());
+    let (passed, key) =
+        (|| PASSED.lock().expect("no thread panics with it"), (run.workload, run.seed));
+    if passed().contains(&key) {
+        return None;
+    }
+    run.play().failure.or_else(|| {
+        passed().push(key);
+        None
+    })
 }

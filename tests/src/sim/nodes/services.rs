@@ -98,11 +98,12 @@ pub(super) fn can_show(sabotage: Sabotage, seed: u64) -> bool {
     let needed = match sabotage {
         Sabotage::Service(FullDisksIgnored) => Fault::NoSpaceOnMost,
         Sabotage::Service(NoRedirect | UsersNeverAge | StreamsOutliveLeader) => Fault::CutOff,
-        Sabotage::Service(TimeoutByLogTime) => Fault::WrongClock(MONTH_MS),
+        Sabotage::Service(TimeoutByLogTime) => Fault::WrongStamp,
         Sabotage::Code(Mutation::StuckReplicaKept | Mutation::BypassesUntold) => Fault::StuckApply,
         Sabotage::Code(Mutation::BrokenLinksIgnored) => Fault::BrokenLink,
         Sabotage::Code(Mutation::ObstaclesIgnored) => Fault::NoListener,
         Sabotage::Code(Mutation::OutagesUnreported) => Fault::AllCutOff,
+        Sabotage::Service(other) => return Transactions::can_show(other, seed),
         _ => return true,
     };
     fault_of(seed) == needed

@@ -148,6 +148,13 @@ pub fn add(
     {
         return Ok(Some(ErrorCode::INVALID_COMMIT_OFFSET_SIZE));
     }
+    // Each commit and each fetch of the group reads all of them.
+    let others = of_group(state, group)?.into_iter().filter(|(key, _)| *key != pending_key);
+    if others.map(|(_, it)| it.encoded_len()).sum::<usize>() + pending.encoded_len()
+        > WRITE_BYTES_MAX
+    {
+        return Ok(Some(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS));
+    }
     put(state, COUNTS, &counts)?;
     put(state, &open_key, &open)?;
     put(state, &pending_key, &pending).map(|()| None)

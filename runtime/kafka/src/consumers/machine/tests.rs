@@ -221,3 +221,20 @@ fn late_offsets_and_late_markers_change_nothing() {
     replica.end((1, 11), true);
     assert_eq!(replica.offsets("g"), [(0, 2)]);
 }
+
+#[test]
+fn a_group_has_a_bounded_amount_of_pending_offsets_and_no_new_one_on_a_full_disk() {
+    let mut replica = Replica::default();
+    let large = |id| {
+        let ticket =
+            Some(Ticket { producer: Producer::new(id, 0), number: 1, ..Ticket::default() });
+        let mut commit = Commit { ticket, ..commit_of(-1, 0..500, 1) };
+        commit.offsets.iter_mut().for_each(|it| it.offset.metadata = "m".repeat(4_000));
+        commit
+    };
+    assert!(replica.apply("g", Change::Commit(large(1))).is_accepted());
+    assert!(!replica.apply("g", Change::Commit(large(2))).is_accepted());
+    replica.end((1, 1), false);
+    assert_eq!(replica.commit("g", Commit { is_disk_full: true, ..large(2) }).skipped.len(), 500);
+    assert!(replica.apply("g", Change::Commit(large(3))).is_accepted());
+}

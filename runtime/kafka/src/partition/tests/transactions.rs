@@ -107,3 +107,17 @@ fn open_transactions_are_bounded() {
     assert_eq!(log.write(i64::from(i32::MAX), 10, 0), Err(ErrorCode::THROTTLING_QUOTA_EXCEEDED));
     assert!(log.write(0, 10, 1).is_ok());
 }
+
+#[test]
+fn a_plain_batch_takes_neither_the_sequence_nor_the_epoch_of_a_transactional_producer() {
+    let mut log = Log::new();
+    log.produce((1, 0, 0), 1).unwrap();
+    log.produce((2, i16::MAX, 0), 1).unwrap();
+    log.end(2, 10, false);
+    assert_eq!((log.write(1, 10, 0), log.write(2, 11, 0)), (Ok(3), Ok(4)));
+    log.end(1, 10, true);
+    for plain in [(1, 0, 1), (1, i16::MAX, 0)] {
+        assert_eq!(log.produce(plain, 1), Err(ErrorCode::INVALID_TXN_STATE));
+    }
+    assert_eq!(log.write(1, 11, 1), Ok(6));
+}

@@ -160,6 +160,9 @@ fn described(plan: &RecoveryPlan) -> String {
             "it is not named, and stays down, but its data on the dead nodes is GIVEN UP too";
         let _ = writeln!(notes, "{}: {what}", title.escape_debug());
     }
+    if plan.groups.iter().any(|it| it.title.contains('/')) {
+        notes += "a Kafka transaction that has written to one of these partitions may be torn\n";
+    }
     let dead = match Vec::from_iter(plan.dead.keys().copied()) {
         dead if dead.is_empty() => String::new(),
         dead => format!(" without the data of {}", wording::nodes(&dead)),

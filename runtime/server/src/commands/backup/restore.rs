@@ -4,7 +4,9 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
-use polyraft::backup::{self, BackupError, RestoreOptions, Restored};
+use polyraft::backup::{
+    self, BackupError, Manifest, RestoreOptions, Restored, SavedGroup, transfer,
+};
 use polyraft::{MaintenanceError, PartitionName};
 use polyraft_etcd::mvcc::import::Snapshot;
 use polyraft_kafka::{
@@ -17,7 +19,7 @@ use polyraft_service::kinds::KEYSPACE;
 use super::{lines, summary, time, unconfirmed};
 use crate::commands::client::admin_args::{duration, print, tell};
 use crate::commands::client::change_args::{agree, is_terminal};
-use crate::commands::client::remote::{RemoteArgs, shown_progress};
+use crate::commands::client::remote::{Remote, RemoteArgs, shown_progress};
 use crate::commands::client::wait::end_progress;
 use crate::commands::error::CommandError;
 use crate::commands::error::change::ChangeError;
@@ -185,7 +187,7 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), CommandError> {
             time(held_until_ms)
         ))?;
     }
-    warn_of_transactions(&done)?;
+    warn_of_transactions(&remote, &done).await?;
     if dry_run {
         return print(&plan(&done));
     }
@@ -213,16 +215,25 @@ fn add_kafkas_options(options: &mut RestoreOptions, held_until_ms: u64) {
     options.topic_settings = Some(restored_settings);
 }
 
-fn warn_of_transactions(done: &Restored) -> Result<(), CommandError> {
-    let groups = &done.backup.manifest.groups;
-    let has = |kind| {
+/// Transactions stay whole if all groups come from one moment, and no coordinator is newer.
+async fn warn_of_transactions(remote: &Remote, done: &Restored) -> Result<(), CommandError> {
+    let has = |groups: &[SavedGroup], kind| {
         groups.iter().any(|it| PartitionName::parse(&it.name).is_some_and(|name| name.kind == kind))
     };
-    let is_whole = done.backup.manifest.is_of_all_groups
-        && done.restored.len() + done.skipped.len() == groups.len();
-    match has(TRANSACTIONS_KIND) && !is_whole {
+    let Manifest { groups, is_of_all_groups, cluster_version, .. } = &done.backup.manifest;
+    let is_of_all = *is_of_all_groups && done.restored.len() + done.skipped.len() == groups.len();
+    let is_whole = is_of_all && groups.iter().all(|it| it.is_at_moment);
+    let may_tear = match has(groups, TRANSACTIONS_KIND) {
+        true => !is_whole,
+        false if !has(groups, PARTITION_KIND) && !has(groups, GROUPS_KIND) => false,
+        false if !is_of_all_groups && *cluster_version >= WITH_TRANSACTIONS => true,
+        false => {
+            transfer::named_groups(remote, &[]).await.map_or(true, |it| has(&it, TRANSACTIONS_KIND))
+        }
+    };
+    match may_tear {
         true => print(
-            "warning: only some groups are restored, so Kafka's transactions that span them may be torn\n",
+            "warning: Kafka's transactions may be torn: not all of their partitions and coordinators go back to one moment\n",
         ),
         false => Ok(()),
     }

@@ -93,7 +93,7 @@ struct Prefixes {
 enum RightArg {
     /// Fetch from topics, or be a member of groups. A consumer needs both.
     Read,
-    /// Produce to topics.
+    /// Produce to topics, or with transactional ids.
     Write,
     /// Read and write, and also create, change and delete. On all topics, it includes the cluster.
     Admin,

@@ -1,6 +1,6 @@
 //! Transactions over two partitions and a group's offsets: producers of both protocols, and readers of committed records.
 //!
-//! Half of the runs compact the topic. Some take a backup between the short faults, and in the end restore all of it, the topic, or the coordinators.
+//! On five nodes a coordinator may have no replica of a partition. Half of the runs compact the topic. Some take a backup between the short faults, and in the end restore all of it, the topic, or the coordinators.
 
 mod ledger;
 mod producer;
@@ -49,6 +49,19 @@ struct Saved {
     ledger: Ledger,
 }
 
+fn compacts(seed: u64) -> bool {
+    seed.is_multiple_of(2)
+}
+
+/// The one topic that a seed restores; `None` for all.
+fn restored_alone(seed: u64) -> Option<&'static str> {
+    match seed % 7 {
+        3 => Some(COORDINATORS),
+        2 | 5 => Some(TOPIC),
+        _ => None,
+    }
+}
+
 impl Simulated for Transactions {
     const KIND: &str = PARTITION_KIND;
     const CHECK_MAX: Duration = Duration::from_secs(300);
@@ -58,7 +71,7 @@ impl Simulated for Transactions {
         let dice = clients.clone();
         set_pauses(Some(Box::new(move || {
             let pauses = dice.is_turbulent() && dice.below(6) == 0;
-            pauses.then(|| Duration::from_millis(dice.below(1 << (4 + dice.below(8)))))
+            pauses.then(|| Duration::from_millis(dice.below(1 << (4 + dice.below(10)))))
         })));
         let mut kafka = Kafka::with_users(clients, false);
         kafka.settings.cleaner_bytes_per_second = CLEANER_BYTES_PER_SECOND;
@@ -80,10 +93,13 @@ impl Simulated for Transactions {
         let (shared, api) = (&self.kafka.shared, world.node(NodeId::new(1)).api.clone());
         let spec = TopicSpec::new(TOPIC, PARTITION_KIND)
             .partitions(PARTITIONS as u32)
-            .voters(world.running().len() as u8)
+            .voters(3)
             .setting("retention.ms", "-1")
-            .setting("cleanup.policy", world.dice.pick(&["compact", "delete"]))
-            .setting("segment.ms", "2000")
+            .setting(
+                "cleanup.policy",
+                if compacts(shared.clients.seed) { "compact" } else { "delete" },
+            )
+            .setting("segment.ms", world.dice.pick(&["1000", "6000"]))
             .setting("min.cleanable.dirty.ratio", "0.05")
             .setting("delete.retention.ms", world.dice.pick(&["0", "5000"]));
         let topic = api.create_topic(spec).await.expect("every node runs");
@@ -105,7 +121,7 @@ impl Simulated for Transactions {
     }
 
     async fn disturb(&mut self, world: &mut World) {
-        if !world.dice.per_mille(300) {
+        if self.saved.is_some() || !world.dice.per_mille(300) {
             return;
         }
         let folder =
@@ -138,11 +154,9 @@ impl Simulated for Transactions {
         }
         let Some(Saved { folder, is_of_one_moment, ledger }) = self.saved.take() else { return };
         let (api, mut options) = (world.any_running().api.clone(), RestoreOptions::default());
-        let (what, only) = match world.dice.below(5) {
-            0 if !Mutation::CoordinatorsLeftOut.is_on() => {
-                ("coordinators restored", Some(COORDINATORS))
-            }
-            1.. if is_of_one_moment && world.dice.per_mille(700) => ("restored", None),
+        let (what, only) = match restored_alone(self.kafka.shared.clients.seed) {
+            None if is_of_one_moment => ("restored", None),
+            Some(COORDINATORS) => ("coordinators restored", Some(COORDINATORS)),
             _ => ("topic restored", Some(TOPIC)),
         };
         options.replace = true;
@@ -182,6 +196,18 @@ async fn repeat_markers(shared: Rc<Shared>, partitions: Vec<GroupId>) {
 }
 
 impl Transactions {
+    /// Whether a seed has what this broken variant needs.
+    pub fn can_show(mutation: Mutation, seed: u64) -> bool {
+        use Mutation::*;
+        match mutation {
+            OpenCompacted | AbortedKeysMapped | MarkersAreKeys | FileUnconfirmed => compacts(seed),
+            NothingResolved => restored_alone(seed) == Some(TOPIC),
+            ProducerIdKept => restored_alone(seed) == Some(COORDINATORS),
+            CoordinatorsLeftOut | DecidedAborted => restored_alone(seed).is_none(),
+            _ => true,
+        }
+    }
+
     /// Waits until no transaction is open. With `has_offsets`, the committed offsets must match the records.
     async fn check_all(&self, has_offsets: bool) {
         let (shared, mut visible) = (&self.kafka.shared, Vec::new());

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use kafka_protocol::messages::FetchRequest;
@@ -12,10 +13,12 @@ use kafka_protocol::records::RecordBatchDecoder;
 use tokio::time::sleep;
 
 use super::ledger::{Id, Ledger};
-use crate::sim::nodes::services::clients::{Client, RETRY_PAUSE};
+use crate::sim::nodes::services::clients::{Client, REQUEST_TIMEOUT, RETRY_PAUSE};
 use crate::sim::nodes::services::kafka::link::{Link, topic};
 use crate::sim::nodes::services::kafka::{Shared, USER, is_retried};
 
+/// So long that compaction can replace a segment during one fetch.
+const PATIENCE: Duration = Duration::from_secs(10);
 /// The place of the last offset delta in a batch's header.
 const LAST_DELTA_AT: usize = 23;
 
@@ -80,9 +83,10 @@ impl Reader {
         let topics = vec![FetchTopic::default().with_topic(topic()).with_partitions(partitions)];
         let request =
             FetchRequest::default().with_max_wait_ms(300).with_min_bytes(1).with_isolation_level(1);
+        let patience = if self.shared.clients.is_turbulent() { PATIENCE } else { REQUEST_TIMEOUT };
         let answer = self
             .link
-            .call(12, &request.with_topics(topics))
+            .call_within(patience, 12, &request.with_topics(topics))
             .await?
             .responses
             .remove(0)
