@@ -6,7 +6,7 @@ mod ledger;
 mod producer;
 mod reader;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use polyraft::{GroupId, NodeId, TopicSpec};
 use polyraft_kafka::PARTITION_KIND;
 use polyraft_service::mutation::{Mutation, set_pauses};
 use tempfile::TempDir;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use self::ledger::{Fate, Ledger};
 use self::producer::Producer;
@@ -27,10 +27,8 @@ use crate::sim::nodes::services::Simulated;
 use crate::sim::nodes::services::clients::{Client, Clients, RETRY_PAUSE};
 use crate::sim::nodes::world::World;
 
-/// Those with an even number speak the older protocol.
+/// Those with an even number speak the older protocol. One more vanishes as the lasting fault begins.
 const PRODUCERS: u8 = 4;
-/// Further ones, which vanish as the lasting fault begins.
-const VANISHING: u8 = 5;
 const COORDINATORS: &str = "__transaction_state";
 /// So low that a segment takes several commands, and fetches meet passes.
 const CLEANER_BYTES_PER_SECOND: u64 = 32 << 10;
@@ -40,6 +38,7 @@ pub struct Transactions {
     began: tokio::time::Instant,
     ledger: Rc<RefCell<Ledger>>,
     saved: Option<Saved>,
+    has_lasting_fault: Rc<Cell<bool>>,
 }
 
 struct Saved {
@@ -76,7 +75,8 @@ impl Simulated for Transactions {
         let mut kafka = Kafka::with_users(clients, false);
         kafka.settings.cleaner_bytes_per_second = CLEANER_BYTES_PER_SECOND;
         kafka.settings.cleaner_memory_bytes = Some(1 << 20);
-        Self { kafka, began: tokio::time::Instant::now(), ledger: Rc::default(), saved: None }
+        let (ledger, saved, has_lasting_fault) = Default::default();
+        Self { kafka, began: tokio::time::Instant::now(), ledger, saved, has_lasting_fault }
     }
 
     fn machines(&mut self) -> Arc<ServiceMachines> {
@@ -107,6 +107,8 @@ impl Simulated for Transactions {
             let client = Client { role: "producer", number, home: None, writes: true };
             shared.clients.spawn(client, Producer::new(shared, &self.ledger, number).run(client));
         }
+        let vanishing = Producer::new(shared, &self.ledger, PRODUCERS);
+        actix::spawn(vanishing.vanish(self.has_lasting_fault.clone()));
         for number in 0..PARTITIONS as u8 {
             let client = Client { role: "reader", number, home: None, writes: false };
             shared
@@ -140,11 +142,7 @@ impl Simulated for Transactions {
     }
 
     fn on_lasting_fault(&mut self, _: NodeId, _: NodeId) {
-        for number in PRODUCERS..PRODUCERS + VANISHING {
-            let producer = Producer::new(&self.kafka.shared, &self.ledger, number);
-            // Later it would hold the readers up while they are judged.
-            actix::spawn(timeout(Duration::from_secs(3), producer.vanish()));
-        }
+        self.has_lasting_fault.set(true);
     }
 
     async fn check(&mut self, world: &mut World) {

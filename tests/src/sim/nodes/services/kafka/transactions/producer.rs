@@ -2,7 +2,7 @@
 //!
 //! Amid short faults it also stalls beyond its timeout, aborts while a batch is under way, sends an EndTxn that comes late, and is replaced by a successor.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use kafka_protocol::records::{
     self, Compression, RecordBatchEncoder, RecordEncodeOptions, TimestampType,
 };
 use polyraft::NodeId;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::ledger::{Fate, Id, Ledger};
 use crate::sim::nodes::services::clients::{Client, RETRY_PAUSE};
@@ -138,11 +138,19 @@ impl Producer {
         Some(fate)
     }
 
-    /// It begins a transaction, and is never heard of again.
-    pub async fn vanish(mut self) -> Option<()> {
-        self.init().await?;
+    /// It keeps its coordinator's log going until `is_due`. Then it begins a transaction, and is never heard of again.
+    pub async fn vanish(mut self, is_due: Rc<Cell<bool>>) {
+        while !is_due.get() {
+            // It gives up amid faults, so that it is not late.
+            _ = timeout(TIMEOUT, self.init()).await;
+            self.coordinators.iter_mut().for_each(Link::abandon);
+            sleep(8 * RETRY_PAUSE).await;
+        }
         let id = self.ledger.borrow_mut().begin(self.number, &[0]);
-        self.produce(id, 0).await
+        if self.identity.is_some() {
+            // Later it would hold the readers up while they are judged.
+            _ = timeout(TIMEOUT / 2, self.produce(id, 0)).await;
+        }
     }
 
     /// About as long as two transactions take, at most.

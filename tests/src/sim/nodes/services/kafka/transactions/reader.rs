@@ -40,6 +40,8 @@ struct Reading {
     visible: BTreeSet<Id>,
     /// By producer, the transaction of the last record with its one shared key.
     latest: BTreeMap<u8, i64>,
+    /// By producer id, the transaction of its last record, and whether a marker has followed.
+    written: BTreeMap<i64, (Bytes, bool)>,
 }
 
 impl Reader {
@@ -125,6 +127,12 @@ impl Reading {
             for record in RecordBatchDecoder::decode(&mut data).expect("a valid batch").records {
                 let (key, value) =
                     (record.key.unwrap_or_default(), record.value.unwrap_or_default());
+                let (last, has_ended) = self.written.entry(record.producer_id).or_default();
+                if !record.control {
+                    assert!(!*has_ended || *last != value, "{value:?} is written after its marker");
+                    *last = value.clone();
+                }
+                *has_ended = record.control;
                 if record.control && key == [0; 4][..] {
                     aborting.remove(&record.producer_id);
                 } else if !record.control && !aborting.contains(&record.producer_id) {
