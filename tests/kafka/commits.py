@@ -4,8 +4,8 @@
 The client is franz-go (go/load). A transaction writes one record of 1 KiB to each partition of a topic with three replicas, and
 commits. The figures are medians, and have no verdict.
 
-`kafka-sync` syncs each write, of its coordinators too. `kafka` syncs none. Both look every millisecond whether a producer's previous
-transaction is complete; by default they would wait 20 ms.
+`kafka-sync` syncs each write, of its coordinators too. `kafka` syncs none. Both look every 5 ms whether a producer's previous
+transaction is complete, until it is. By default they would look every 20 ms, and after 100 ms leave it to the client.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ def start(name: str, options: argparse.Namespace, folder: Path, stack: ExitStack
     if name == "polyraft":
         cluster = stack.enter_context(Cluster(options.binary, folder / name, profile="lan"))
         return System(name, cluster.bootstrap, [node.pid for node in cluster.nodes], [])
-    settings = {**KAFKA_SETTINGS, "add.partitions.to.txn.retry.backoff.ms": 1}
+    settings = {**KAFKA_SETTINGS, "add.partitions.to.txn.retry.backoff.ms": 5, "add.partitions.to.txn.retry.backoff.max.ms": 9000}
     settings |= {"log.flush.interval.messages": 1} if name == "kafka-sync" else {}
     brokers = stack.enter_context(KafkaBrokers(folder / name, free_ports(REPLICAS), free_ports(REPLICAS), settings, KAFKA_JVM))
     wait_for("three brokers", lambda: len(Client(brokers.bootstrap).brokers()) == REPLICAS)

@@ -27,7 +27,7 @@ from tools import java_tool, use_python_clients
 
 use_python_clients()
 
-from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition  # noqa: E402
+from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition  # type: ignore[import-not-found]  # noqa: E402
 
 INPUT, GROUP, PARTITIONS = "input", "copiers", 2
 # A copier ends with its input, and is then started again with this many more records.
@@ -49,6 +49,8 @@ class Copiers(contextlib.ExitStack):
         self.cluster, self.client = cluster, Client(cluster.bootstrap)
         self.consumers = [Copier(f"copier-{partition}", partition) for partition in range(PARTITIONS)]
         self.fed = [0] * PARTITIONS
+        settings = {"group.id": GROUP, "isolation.level": "read_uncommitted", "reconnect.backoff.max.ms": 500, "log_level": 0}
+        self.onlooker = self.enter_context(contextlib.closing(Consumer({**settings, "bootstrap.servers": cluster.bootstrap})))
         for copier in self.consumers:
             self.callback(self.stop, copier, True)
 
@@ -79,7 +81,17 @@ class Copiers(contextlib.ExitStack):
         self.fed[partition] += FED_AT_ONCE
 
     def committed(self) -> list[int]:
-        return self.client.committed(GROUP, INPUT, PARTITIONS)
+        """Whichever nodes are down."""
+        found: list[int] = []
+
+        def is_found() -> bool:
+            with contextlib.suppress(KafkaException):
+                answers = self.onlooker.committed([TopicPartition(INPUT, it) for it in range(PARTITIONS)], 5)
+                found[:] = [max(it.offset, 0) for it in answers if not it.error]
+            return len(found) == PARTITIONS
+
+        wait_for("the copiers' offsets", is_found, timeout_s=180)
+        return found
 
     def wait_progress(self) -> float:
         before = self.committed()
@@ -96,6 +108,7 @@ class Copiers(contextlib.ExitStack):
 
     def conclude(self) -> None:
         """Copies the rest, and compares the output with the input."""
+        self.client = Client(self.cluster.bootstrap)
         ends = self.client.offsets(INPUT, PARTITIONS)
 
         def has_copied_all() -> bool:
@@ -112,7 +125,8 @@ class Copiers(contextlib.ExitStack):
 
     def read(self, topic: str, partition: int) -> list[bytes]:
         """It waits for the transactions that are open."""
-        values, end = [], self.client.offsets(topic, PARTITIONS)[partition]
+        values: list[bytes] = []
+        end = self.client.offsets(topic, PARTITIONS)[partition]
         settings = {"bootstrap.servers": self.cluster.bootstrap, "group.id": "judge", "enable.partition.eof": True}
         with contextlib.closing(Consumer({**settings, "isolation.level": "read_committed", "enable.auto.commit": False})) as reader:
             reader.assign([TopicPartition(topic, partition, 0)])

@@ -30,8 +30,8 @@ from writers import Etcdctl, Librdkafka
 
 use_python_clients()
 
-from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition  # noqa: E402
-from confluent_kafka.admin import AdminClient, NewTopic  # noqa: E402
+from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition  # type: ignore[import-not-found]  # noqa: E402
+from confluent_kafka.admin import AdminClient, NewTopic  # type: ignore[import-not-found]  # noqa: E402
 
 STEADY, PARTITIONS = "steady", 4
 NEVER_KILLED = 3

@@ -136,9 +136,10 @@ func commit(ctx context.Context) result {
 	delays := make([][]time.Duration, *producers)
 	for number := range delays {
 		done.Go(func() {
-			// After CONCURRENT_TRANSACTIONS the default pause is 20 ms, which would be most of Kafka's time.
-			writer := newProducer(0, kgo.TransactionalID(fmt.Sprint(*topic, "-", number)),
-				kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ConcurrentTransactionsBackoff(time.Millisecond))
+			// With the default pauses, one retry would take seconds.
+			const pause = 10 * time.Millisecond
+			writer := newProducer(0, kgo.TransactionalID(fmt.Sprint(*topic, "-", number)), kgo.RecordPartitioner(kgo.ManualPartitioner()),
+				kgo.MetadataMinAge(pause), kgo.RetryBackoffFn(func(int) time.Duration { return pause }), kgo.ConcurrentTransactionsBackoff(pause))
 			writer.transact(ctx)
 			ready.Done()
 			ready.Wait()
