@@ -5,6 +5,7 @@ pub(super) mod inspect;
 mod keys;
 pub(super) mod recover;
 pub(super) mod restore;
+mod transactions;
 
 use std::fmt::Write;
 use std::num::NonZeroUsize;

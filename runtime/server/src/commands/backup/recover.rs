@@ -161,7 +161,7 @@ fn described(plan: &RecoveryPlan) -> String {
         let _ = writeln!(notes, "{}: {what}", title.escape_debug());
     }
     if plan.groups.iter().any(|it| it.title.contains('/')) {
-        notes += "a Kafka transaction that has written to one of these partitions may be torn\n";
+        notes += super::transactions::MAY_BE_TORN;
     }
     let dead = match Vec::from_iter(plan.dead.keys().copied()) {
         dead if dead.is_empty() => String::new(),

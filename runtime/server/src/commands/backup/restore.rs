@@ -4,9 +4,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
-use polyraft::backup::{
-    self, BackupError, Manifest, RestoreOptions, Restored, SavedGroup, transfer,
-};
+use polyraft::backup::{self, BackupError, RestoreOptions, Restored};
 use polyraft::{MaintenanceError, PartitionName};
 use polyraft_etcd::mvcc::import::Snapshot;
 use polyraft_kafka::{
@@ -16,10 +14,11 @@ use polyraft_kafka::{
 use polyraft_service::cluster::keyspace_name;
 use polyraft_service::kinds::KEYSPACE;
 
+use super::transactions::MAY_BE_TORN;
 use super::{lines, summary, time, unconfirmed};
 use crate::commands::client::admin_args::{duration, print, tell};
 use crate::commands::client::change_args::{agree, is_terminal};
-use crate::commands::client::remote::{Remote, RemoteArgs, shown_progress};
+use crate::commands::client::remote::{RemoteArgs, shown_progress};
 use crate::commands::client::wait::end_progress;
 use crate::commands::error::CommandError;
 use crate::commands::error::change::ChangeError;
@@ -187,7 +186,7 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), CommandError> {
             time(held_until_ms)
         ))?;
     }
-    warn_of_transactions(&remote, &done).await?;
+    super::transactions::warn_after(&remote, &done).await?;
     if dry_run {
         return print(&plan(&done));
     }
@@ -213,30 +212,6 @@ fn add_kafkas_options(options: &mut RestoreOptions, held_until_ms: u64) {
     ];
     options.state_versions.extend(versions.map(|(kind, versions)| (kind.to_owned(), versions)));
     options.topic_settings = Some(restored_settings);
-}
-
-/// Transactions stay whole if all groups come from one moment, and no coordinator is newer.
-async fn warn_of_transactions(remote: &Remote, done: &Restored) -> Result<(), CommandError> {
-    let has = |groups: &[SavedGroup], kind| {
-        groups.iter().any(|it| PartitionName::parse(&it.name).is_some_and(|name| name.kind == kind))
-    };
-    let Manifest { groups, is_of_all_groups, cluster_version, .. } = &done.backup.manifest;
-    let is_of_all = *is_of_all_groups && done.restored.len() + done.skipped.len() == groups.len();
-    let is_whole = is_of_all && groups.iter().all(|it| it.is_at_moment);
-    let may_tear = match has(groups, TRANSACTIONS_KIND) {
-        true => !is_whole,
-        false if !has(groups, PARTITION_KIND) && !has(groups, GROUPS_KIND) => false,
-        false if !is_of_all_groups && *cluster_version >= WITH_TRANSACTIONS => true,
-        false => {
-            transfer::named_groups(remote, &[]).await.map_or(true, |it| has(&it, TRANSACTIONS_KIND))
-        }
-    };
-    match may_tear {
-        true => print(
-            "warning: Kafka's transactions may be torn: not all of their partitions and coordinators go back to one moment\n",
-        ),
-        false => Ok(()),
-    }
 }
 
 fn check_replicas(done: &Restored) -> Result<(), CommandError> {
@@ -275,7 +250,7 @@ pub(crate) async fn recreate(args: RecreateArgs) -> Result<(), CommandError> {
     end_progress();
     let titles = made.map_err(explained)?;
     print(&format!(
-        "these serve again, empty:{}\n",
+        "these serve again, empty:{}\n{MAY_BE_TORN}",
         lines(titles.iter().map(|title| format!("{title:?}")))
     ))
 }
