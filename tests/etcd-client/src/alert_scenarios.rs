@@ -72,7 +72,7 @@ const fn scenario(
 }
 
 /// Every scenario, in the order of its stage.
-pub const SCENARIOS: [Scenario; 37] = [
+pub const SCENARIOS: [Scenario; 38] = [
     // The first on its stage: the rule's wait begins with the cluster.
     scenario(
         "history",

@@ -22,7 +22,7 @@ use crate::process::{DEADLINE, POLL, Process, get, polyraft, wait_for};
 
 const ALL: [u64; 3] = [1, 2, 3];
 /// This build's cluster version.
-const NEWEST: u32 = 15;
+const NEWEST: u32 = 16;
 /// How long the writer waits for one node.
 const WRITE_MAX: Duration = Duration::from_secs(2);
 /// Writes that must be acknowledged after each restart.
