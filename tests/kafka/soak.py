@@ -3,7 +3,7 @@
 
 Two steady writers are verified in the end. Beside them, topics, consumer groups, transactional producers, leases and watchers come and go.
 Any node is paused or cut off, but only the last two are killed: the others show what a long run collects.
-A figure has levelled off if its median in the last quarter is within a tenth, and a small allowance, of that in the third.
+A figure has levelled off if its median in the last quarter is within a twentieth, and a small allowance, of that in the third.
 """
 
 from __future__ import annotations
@@ -38,8 +38,8 @@ NEVER_KILLED = 3
 # Coordinators keep an id for a week.
 TRANSACTIONAL_IDS = 32
 WAIT_S = 180
-# What each figure may grow by, beside a tenth.
-ALLOWANCES = {"anonymous MiB": 2, "descriptors": 16, "disk MiB": 16}
+# What each figure may grow by, beside a twentieth.
+ALLOWANCES = {"anonymous MiB": 1, "descriptors": 16, "disk MiB": 16}
 
 
 def repeated(admin_call: Any, done_already: str) -> None:
@@ -133,7 +133,7 @@ def judge(samples: list[list[list[float]]]) -> None:
     for (at, (name, allowance)), node in itertools.product(enumerate(ALLOWANCES.items()), range(NEVER_KILLED)):
         quarters = [statistics.median(it[node][at] for it in samples[count * part // 4 : count * (part + 1) // 4]) for part in range(4)]
         say(f"node {node + 1}, {name}, by quarter: {', '.join(f'{it:.1f}' for it in quarters)}")
-        grown += [f"{name} of node {node + 1}"] if quarters[3] > 1.1 * quarters[2] + allowance else []
+        grown += [f"{name} of node {node + 1}"] if quarters[3] > 1.05 * quarters[2] + allowance else []
     require(not grown, f"still growing: {', '.join(grown)}")
 
 

@@ -15,7 +15,7 @@ from cluster import require
 from tools import HERE, cached
 
 # The release that the client infers from polyraft's versions of requests. The tests ask for it.
-KAFKA_VERSION = "4.2"
+KAFKA_VERSION = "4.3"
 
 
 def check(rig: Rig) -> str:

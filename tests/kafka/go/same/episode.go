@@ -46,6 +46,8 @@ type episode struct {
 	transactors []*transactor
 	// Whether those speak the protocol of KIP-890.
 	raisesEpochs bool
+	// The kinds of requests so far.
+	sent map[kmsg.Key]bool
 }
 
 func newEpisode(seed uint64, addresses [2]string, versions map[int16]versionRange, results *report, verbose bool) *episode {
@@ -54,6 +56,7 @@ func newEpisode(seed uint64, addresses [2]string, versions map[int16]versionRang
 		e.sides[at] = &side{connection{address: address}, map[string]string{}, map[string]int64{}, map[place]int32{}, map[string][16]byte{}}
 	}
 	e.topics, e.trimmed = map[string]*topic{}, map[place]bool{}
+	e.sent = map[kmsg.Key]bool{}
 	e.group = group{name: e.name("group"), state: dead}
 	return e
 }
@@ -138,6 +141,7 @@ func (e *episode) send(request kmsg.Request, adapt ...func(*side)) (responses [2
 var listKeys = regexp.MustCompile(`\[[^]]*]`)
 
 func (e *episode) compare(request kmsg.Request, responses [2]kmsg.Response) {
+	e.noteBesideTransactions(kmsg.Key(request.Key()))
 	api, notes := kmsg.NameForKey(request.Key()), e.notes
 	e.notes = nil
 	kafka, polyraft := e.flatten(e.sides[0], responses[0]), e.flatten(e.sides[1], responses[1])

@@ -204,3 +204,13 @@ func (e *episode) listTransactions() {
 		request.ProducerIDFilters = []int64{s.producers[e.transactors[0].name], s.producers[e.transactors[1].name]}
 	})
 }
+
+// noteBesideTransactions notes the earlier requests after which the servers describe transactions differently.
+func (e *episode) noteBesideTransactions(key kmsg.Key) {
+	e.sent[key] = true
+	for _, earlier := range []kmsg.Key{kmsg.DeleteRecords, kmsg.DeleteTopics, kmsg.OffsetCommit} {
+		if e.transactors != nil && e.sent[earlier] {
+			e.note("transactions and " + earlier.Name())
+		}
+	}
+}
