@@ -102,6 +102,7 @@ impl Simulated for Transactions {
             .setting("segment.ms", world.dice.pick(&["1000", "6000"]))
             .setting("min.cleanable.dirty.ratio", "0.05")
             .setting("delete.retention.ms", world.dice.pick(&["0", "5000"]));
+        self.ledger.borrow_mut().may_lack_markers = compacts(shared.clients.seed);
         let topic = api.create_topic(spec).await.expect("every node runs");
         for number in 0..PRODUCERS {
             let client = Client { role: "producer", number, home: None, writes: true };
@@ -199,6 +200,7 @@ impl Transactions {
         use Mutation::*;
         match mutation {
             OpenCompacted | AbortedKeysMapped | MarkersAreKeys | FileUnconfirmed => compacts(seed),
+            EmptyEndForgotten => !compacts(seed),
             NothingResolved => restored_alone(seed) == Some(TOPIC),
             ProducerIdKept => restored_alone(seed) == Some(COORDINATORS),
             CoordinatorsLeftOut | DecidedAborted => restored_alone(seed).is_none(),

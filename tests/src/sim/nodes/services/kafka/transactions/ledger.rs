@@ -27,6 +27,8 @@ pub struct Ledger {
     transactions: BTreeMap<Id, Transaction>,
     /// Whether the offsets are ahead of the records, after a restore of the topic alone.
     pub has_other_offsets: bool,
+    /// Whether compaction or a restore may have removed some.
+    pub may_lack_markers: bool,
 }
 
 impl Ledger {
@@ -75,6 +77,7 @@ impl Ledger {
     /// A backup is restored that began with the ledger `earlier`.
     pub fn go_back_to(&mut self, earlier: &Self, is_whole: bool) {
         self.has_other_offsets = !is_whole;
+        self.may_lack_markers |= !is_whole;
         for (id, it) in self.transactions.iter_mut().filter(|(_, it)| it.fate == Fate::Committed) {
             it.fate = match earlier.transactions.get(id).map(|it| it.fate) {
                 // Its markers may not have reached the topic.

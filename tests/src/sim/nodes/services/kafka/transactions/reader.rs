@@ -40,8 +40,8 @@ struct Reading {
     visible: BTreeSet<Id>,
     /// By producer, the transaction of the last record with its one shared key.
     latest: BTreeMap<u8, i64>,
-    /// By producer id, the transaction of its last record, and whether a marker has followed.
-    written: BTreeMap<i64, (Bytes, bool)>,
+    /// By producer id, the value of its last record, and its epoch until a marker follows.
+    written: BTreeMap<i64, (Bytes, Option<i16>)>,
 }
 
 impl Reader {
@@ -127,12 +127,12 @@ impl Reading {
             for record in RecordBatchDecoder::decode(&mut data).expect("a valid batch").records {
                 let (key, value) =
                     (record.key.unwrap_or_default(), record.value.unwrap_or_default());
-                let (last, has_ended) = self.written.entry(record.producer_id).or_default();
-                if !record.control {
-                    assert!(!*has_ended || *last != value, "{value:?} is written after its marker");
-                    *last = value.clone();
-                }
-                *has_ended = record.control;
+                let epoch = record.producer_epoch;
+                self.check_order(
+                    (record.producer_id, epoch),
+                    (!record.control).then_some(&value),
+                    ledger,
+                );
                 if record.control && key == [0; 4][..] {
                     aborting.remove(&record.producer_id);
                 } else if !record.control && !aborting.contains(&record.producer_id) {
@@ -144,6 +144,17 @@ impl Reading {
         if self.position >= self.stable {
             let last: BTreeMap<_, _> = self.visible.iter().copied().collect();
             assert_eq!(self.latest, last, "the last values of the shared keys");
+        }
+    }
+
+    /// A transaction's records come before its own marker, which has no `value`.
+    fn check_order(&mut self, (id, epoch): (i64, i16), value: Option<&Bytes>, ledger: &Ledger) {
+        let (last, open_in) = self.written.entry(id).or_default();
+        if let Some(value) = value {
+            assert!(open_in.is_some() || last != value, "{value:?} is written after its marker");
+            (*last, *open_in) = (value.clone(), Some(epoch));
+        } else if let Some(own) = open_in.take().filter(|_| !ledger.may_lack_markers) {
+            assert!(epoch <= own + 1, "the marker of a later transaction ends {last:?}");
         }
     }
 
