@@ -300,8 +300,11 @@ impl Sabotage {
     /// No seed fails, or the first one fails for another reason or also without the variant.
     pub fn catch(self, workload: Workload) -> Result<(u64, String), String> {
         // The seeds before it take minutes, and do not show that variant.
-        let is_rare = self == Self::Service(ServiceMutation::RefusedBatchOvertaken);
-        let first = if is_rare { 113 } else { 1 };
+        let first = match self {
+            Self::Service(ServiceMutation::RefusedBatchOvertaken) => 113,
+            Self::Service(ServiceMutation::FileUnconfirmed) => 16,
+            _ => 1,
+        };
         for run in (first..=SEEDS_MAX).chain(1..first).map(|seed| Run::new(workload, seed)) {
             let symptom = match workload {
                 Workload::Topics => topics::symptom(self, run.seed),
