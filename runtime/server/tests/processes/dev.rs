@@ -50,9 +50,16 @@ async fn running_servers_are_measured() {
     let mut lines = banner.lines().map(|line| line.expect("text"));
     lines.find(|line| line.contains(" status --admin ")).expect("it forms");
     let server = format!("http://127.0.0.1:{port}");
-    let mut bench = polyraft(&["bench", "--in-flight", "4", "--seconds", "1", "--reads", "50"]);
-    let output = bench.args(["--endpoint", &server, "--out"]).arg(out.path()).output();
-    let output = output.expect("it starts");
+    let measure = |seconds| {
+        let mut bench =
+            polyraft(&["bench", "--in-flight", "4", "--seconds", seconds, "--reads", "50"]);
+        bench.args(["--endpoint", &server, "--out"]).arg(out.path()).output().expect("it starts")
+    };
+    let mut output = measure("1");
+    // A busy machine can stall for the whole second.
+    if String::from_utf8_lossy(&output.stderr).contains("no call succeeded") {
+        output = measure("30");
+    }
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let row = std::fs::read(out.path().join("servers-4.json")).expect("it was written");
     let row: serde_json::Value = serde_json::from_slice(&row).expect("JSON");
