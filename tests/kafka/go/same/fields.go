@@ -78,6 +78,8 @@ func (f *flattener) addStruct(prefix string, value reflect.Value, at place) {
 			f.aborts = field.Interface().([]kmsg.FetchResponseTopicPartitionAbortedTransaction)
 		case name == "Partitions" && at.topic == "__consumer_offsets":
 			// Each server has a hash of its own.
+		case name == "Partitions" && f.key == kmsg.DescribeTransactions:
+			f.fields[prefix+name] = fmt.Sprint(slices.Sorted(slices.Values(field.Interface().([]int32))))
 		case name == "RecordBatches":
 			f.addBatches(prefix, field.Bytes(), at)
 		case field.Kind() == reflect.Struct:

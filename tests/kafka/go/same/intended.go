@@ -28,6 +28,8 @@ var intended = []struct{ api, note, field, kafka, polyraft, reason string }{
 		"It is never below the log's start. Kafka's can be."},
 	{"DescribeTransactions", "transactions and DeleteTopics", "Topics.Partitions", "", "",
 		"A deleted topic is no longer in a transaction. Kafka keeps its name."},
+	{"DescribeTransactions", "transactions and DeleteTopics", "Topics.Topic", "", "",
+		"The same."},
 	{"OffsetFetch", "transactions and OffsetCommit", "ErrorCode", "UNSTABLE_OFFSET_COMMIT", noError,
 		"An offset is stable if no open transaction can replace it, since it is the later one."},
 	{"ListOffsets", "largest timestamp after a deletion", "", "", "",
