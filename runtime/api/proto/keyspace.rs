@@ -342,6 +342,9 @@ pub struct History {
     /// Whether `by_keys` was followed.
     #[prost(bool, tag = "5")]
     pub by_keys: bool,
+    /// Of users and roles; 0 without authentication. Release 0.1.2 leaves it out.
+    #[prost(uint64, tag = "6")]
+    pub auth_revision: u64,
 }
 /// Asks for, and answers with, how far a keyspace is.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -82,7 +82,7 @@ pub(super) fn history(
     }
     let (revision, compacted) = (reader.revision, reader.compacted.max(0));
     let rest = rest.map(|next| Slice { from: rows::event_row(next).into(), ..Slice::default() });
-    Ok((History { events, upto, revision, compacted, by_keys }, rest))
+    Ok((History { events, upto, revision, compacted, by_keys, auth_revision: 0 }, rest))
 }
 
 /// Finds the writes from `first` on in the index of all events.

@@ -28,7 +28,7 @@ use crate::messages::keyspace::answer::Kind as AnswerKind;
 use crate::messages::keyspace::command::Kind as CommandKind;
 use crate::messages::keyspace::query::Kind as QueryKind;
 use crate::messages::keyspace::{
-    Access, Answer, Command, Count, Dumped, Position, Query, Refusal, Slice, Swept,
+    Access, Answer, Command, Count, Dumped, History, Position, Query, Refusal, Slice, Swept,
 };
 
 /// The revision of an empty keyspace, as in etcd.
@@ -393,7 +393,9 @@ impl Keyspace {
                 (AnswerKind::Dumped(Dumped { auth, ..dumped }), rest)
             }
             QueryKind::Events(request) => {
-                with(self.feeds.history(reader, request, slice)?, AnswerKind::History)
+                let (history, rest) = self.feeds.history(reader, request, slice)?;
+                let auth_revision = if self.auth.is_enabled() { self.auth.revision() } else { 0 };
+                (AnswerKind::History(History { auth_revision, ..history }), rest)
             }
             QueryKind::Leases(_) => lease::list(reader, slice)?,
             QueryKind::LeasedKeys(request) => lease::count_keys(reader, &request.leases, from)?,

@@ -26,6 +26,8 @@ use super::large_revision::LargeRevision;
 use super::notice::Notice;
 use super::outbox::Outbox;
 use super::past::{Found, PAUSE, Past, asked, count_events};
+use super::permit::{AuthChanges, Permit};
+use crate::keyspace::handle::KeyspaceHandle;
 use crate::limits::event_memory::EventMemory;
 use crate::limits::room::Memory;
 use crate::messages::keyspace::{Events, History, Slice};
@@ -50,6 +52,7 @@ pub(crate) struct Feed {
     node: u64,
     table: Mutex<Table>,
     past: Arc<Past>,
+    auth_changes: Arc<AuthChanges>,
 }
 
 #[derive(Default)]
@@ -185,7 +188,7 @@ impl Feed {
     ) -> Arc<Self> {
         let past = Past::new(group.clone(), memory, event_memory.clone());
         let table = Mutex::new(Table { event_memory, ..Table::default() });
-        Arc::new(Self { group, node, table, past })
+        Arc::new(Self { group, node, table, past, auth_changes: Arc::default() })
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
@@ -195,6 +198,11 @@ impl Feed {
     /// Whether somebody watches.
     pub fn is_used(&self) -> bool {
         self.table().is_running
+    }
+
+    /// To be taken before the user of a new watcher is checked.
+    pub fn permit(&self, keyspace: &KeyspaceHandle, interest: &Interest) -> Permit {
+        Permit::new(keyspace, self.auth_changes.clone(), interest)
     }
 
     /// Tells `to` of all events that `interest` means, from revision `next` on. `now` is the keyspace's revision
@@ -284,6 +292,7 @@ impl Feed {
             if found.history.compacted > next {
                 return Err(Notice::Compacted { watch, oldest: found.history.compacted });
             }
+            self.auth_changes.note(found.history.auth_revision);
             (request.by_keys, has_read) = (found.history.by_keys, true);
             let is_open = if found.rest.is_some() {
                 let large =
@@ -339,6 +348,7 @@ impl Feed {
             is_sure = true;
             match answer.map(Found::decode) {
                 Ok(Some(found)) => {
+                    self.auth_changes.note(found.history.auth_revision);
                     let newest = found.history.revision;
                     let history = self.complete(&request, found).await;
                     if self.hand_out(history, has_previous) >= newest {

@@ -10,3 +10,4 @@ pub(crate) mod large_revision;
 pub(crate) mod notice;
 pub(crate) mod outbox;
 mod past;
+pub(crate) mod permit;

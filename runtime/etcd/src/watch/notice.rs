@@ -3,6 +3,7 @@
 use tonic::Status;
 
 use super::large_revision::LargeRevision;
+use super::permit::Permit;
 use crate::messages::etcdserverpb::WatchResponse;
 use crate::messages::mvccpb::Event;
 
@@ -17,6 +18,8 @@ pub(crate) enum Notice {
     Compacted { watch: i64, oldest: i64 },
     /// A watcher cannot go on behind a revision.
     Cancelled { watch: i64, reason: String, revision: i64 },
+    /// A watcher begins, and the response that says so.
+    Created(WatchResponse, Box<Permit>),
     /// What the stream says itself.
     Answer(WatchResponse),
     /// The last.

@@ -151,13 +151,16 @@ struct Observer {
 impl Observer {
     async fn run(&mut self, feed: Arc<Feed>) -> Result<Infallible, Status> {
         let interest = Interest::in_prefix(&queue::prefix_of(&self.name));
+        let mut permit = feed.permit(&self.keyspace, &interest);
         loop {
             self.look_up(0).await?;
             let ((to, mut notices), here) =
                 (outbox(QUEUE_MAX), self.keyspace.position(true).await?);
             let _watching = feed.watch(0, interest.clone(), (self.known + 1, here.revision), to);
             loop {
-                match notices.recv().await {
+                let notice = notices.recv().await;
+                permit.renew(&self.keyspace).await?;
+                match notice {
                     Some(Notice::Events { events, .. }) => self.follow_all(events).await?,
                     Some(Notice::Large { mut events, .. }) => {
                         while !events.is_done() {

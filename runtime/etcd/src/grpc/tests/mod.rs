@@ -4,6 +4,7 @@ mod access;
 pub(crate) mod api;
 mod deletions;
 mod members;
+mod revoked;
 mod sizes;
 mod stalled;
 mod streams;

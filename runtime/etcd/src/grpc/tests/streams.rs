@@ -25,32 +25,39 @@ use crate::messages::v3lockpb::lock_client::LockClient;
 use crate::messages::v3lockpb::{LockRequest, UnlockRequest};
 use crate::wire::received::Received;
 
-const DEADLINE: Duration = Duration::from_secs(30);
+pub(super) const DEADLINE: Duration = Duration::from_secs(30);
 
 /// A client's stream of watchers.
-struct Watching {
+pub(super) struct Watching {
     requests: mpsc::Sender<WatchRequest>,
-    responses: Streaming<WatchResponse>,
+    pub responses: Streaming<WatchResponse>,
 }
 
 impl Watching {
     async fn start(channel: Channel) -> Self {
+        Self::start_with(channel, Request::new).await
+    }
+
+    pub async fn start_with(
+        channel: Channel,
+        request: impl FnOnce(Received<WatchRequest>) -> Request<Received<WatchRequest>>,
+    ) -> Self {
         let (requests, asked) = mpsc::channel(8);
-        let responses = WatchClient::new(channel).watch(Received(asked)).await.unwrap();
+        let responses = WatchClient::new(channel).watch(request(Received(asked))).await.unwrap();
         Self { requests, responses: responses.into_inner() }
     }
 
-    async fn ask(&self, request: RequestUnion) {
+    pub async fn ask(&self, request: RequestUnion) {
         self.requests.send(WatchRequest { request_union: Some(request) }).await.unwrap();
     }
 
-    async fn next(&mut self) -> WatchResponse {
+    pub async fn next(&mut self) -> WatchResponse {
         let next = timeout(DEADLINE, self.responses.message()).await.expect("a response");
         next.unwrap().expect("the stream goes on")
     }
 
     /// The keys and revisions of the next events.
-    async fn events(&mut self) -> String {
+    pub async fn events(&mut self) -> String {
         let response = self.next().await;
         let events = response.events.iter().filter_map(|event| event.kv.as_ref());
         let shown = events.map(|kv| format!("{}@{}", kv.key.escape_ascii(), kv.mod_revision));
@@ -58,11 +65,15 @@ impl Watching {
     }
 }
 
-fn put(key: &'static str) -> PutRequest {
+pub(super) fn put(key: &'static str) -> PutRequest {
     PutRequest { key: key.into(), value: "x".into(), ..PutRequest::default() }
 }
 
-fn watch(key: &'static str, range_end: &'static str, start_revision: i64) -> WatchCreateRequest {
+pub(super) fn watch(
+    key: &'static str,
+    range_end: &'static str,
+    start_revision: i64,
+) -> WatchCreateRequest {
     let (key, range_end) = (key.into(), range_end.into());
     WatchCreateRequest { key, range_end, start_revision, ..WatchCreateRequest::default() }
 }

@@ -6,6 +6,7 @@
 //!
 //! Not here: where events come from ([`crate::watch::feed`]).
 
+mod permitted;
 mod responses;
 
 use std::collections::BTreeMap;
@@ -19,7 +20,6 @@ use self::responses::Responses;
 use crate::keyspace::handle::{KeyspaceHandle, mismatched};
 use crate::limits::shares::Turn;
 use crate::limits::statuses;
-use crate::messages::authpb::Permission;
 use crate::messages::etcdserverpb::watch_create_request::FilterType;
 use crate::messages::etcdserverpb::watch_request::RequestUnion;
 use crate::messages::etcdserverpb::watch_server::Watch;
@@ -28,12 +28,12 @@ use crate::messages::etcdserverpb::{
 };
 use crate::messages::keyspace::Refusal;
 use crate::messages::keyspace::answer::Kind as AnswerKind;
-use crate::messages::keyspace::query::Kind as QueryKind;
 use crate::routing::keyspaces::Keyspaces;
 use crate::watch::feed::{Feed, Watching};
 use crate::watch::interest::Interest;
 use crate::watch::notice::Notice;
 use crate::watch::outbox::{Outbox, outbox};
+use crate::watch::permit::Permit;
 
 /// Reads whose events wait for a client, and other notices; beyond that its watchers fall behind and catch up.
 const QUEUE_MAX: usize = 64;
@@ -161,7 +161,8 @@ impl WatchStream {
 
     async fn create(&mut self, request: WatchCreateRequest) -> Result<(), Status> {
         let interest = interest_of(&request);
-        let (position, forbidden) = self.position_for(&interest).await?;
+        let permit = self.feed.permit(&self.keyspace, &interest);
+        let (position, forbidden) = self.position_for(&permit).await?;
         let header = self.keyspace.header(Some(position));
         let created = WatchResponse { header, created: true, ..WatchResponse::default() };
         let refusal = match forbidden {
@@ -184,7 +185,7 @@ impl WatchStream {
             }
         };
         let watch_id = if request.watch_id == 0 { self.free_id() } else { request.watch_id };
-        self.say(WatchResponse { watch_id, ..created }).await?;
+        self.send(Notice::Created(WatchResponse { watch_id, ..created }, permit.into())).await?;
         let next =
             if request.start_revision > 0 { request.start_revision } else { position.revision + 1 };
         let out = self.out.clone();
@@ -205,11 +206,9 @@ impl WatchStream {
     /// How far the keyspace is, and why the client's user may not read what is to be watched, in the words of etcd's Go server.
     async fn position_for(
         &self,
-        interest: &Interest,
+        permit: &Permit,
     ) -> Result<(ResponseHeader, Option<String>), Status> {
-        let (key, range_end) = (interest.key.clone(), interest.range_end.clone());
-        let range = Permission { key, range_end, ..Permission::default() };
-        match self.keyspace.read(QueryKind::MayRead(range), true).await {
+        match self.keyspace.read(permit.query(), true).await {
             Ok(AnswerKind::Done(position)) => Ok((position, None)),
             Ok(_) => Err(mismatched()),
             // The client is to try another node.
@@ -238,7 +237,11 @@ impl WatchStream {
                 WatchResponse { header: self.keyspace.header(Some(position)), ..response }
             }
         };
-        match self.out.send(Notice::Answer(response)).await {
+        self.send(Notice::Answer(response)).await
+    }
+
+    async fn send(&self, notice: Notice) -> Result<(), Status> {
+        match self.out.send(notice).await {
             true => Ok(()),
             false => Err(Status::cancelled("the client has gone")),
         }

@@ -10,6 +10,7 @@ use prost::Message as _;
 use tokio::task::JoinHandle;
 use tonic::{Response, Status};
 
+use super::permitted::PermittedNotices;
 use crate::keyspace::handle::KeyspaceHandle;
 use crate::limits::statuses;
 use crate::messages::etcdserverpb::{ResponseHeader, WatchResponse};
@@ -28,7 +29,7 @@ const INLINE_EVENTS_MAX: usize = 4_096;
 
 /// The stream's other end.
 pub(crate) struct Responses {
-    notices: Notices,
+    notices: PermittedNotices,
     keyspace: KeyspaceHandle,
     /// A notice that waits for a long poll.
     large: Option<Notice>,
@@ -74,7 +75,7 @@ impl Responses {
         let (large, next) = <(_, NextPoll)>::default();
         let room = keyspace.line_room();
         let mut response = Response::new(Self {
-            notices,
+            notices: PermittedNotices::new(notices),
             keyspace,
             large,
             sliced: None,
@@ -153,7 +154,7 @@ impl Responses {
                 cancel_reason: reason,
                 ..WatchResponse::default()
             }),
-            Notice::Answer(response) => Ok(response),
+            Notice::Created(response, _) | Notice::Answer(response) => Ok(response),
             Notice::End(status) => {
                 self.is_over = true;
                 Err(status)
@@ -218,7 +219,8 @@ impl Stream for Responses {
         if let Some(notice) = self.large.take() {
             return self.respond(notice, context).map(Some);
         }
-        let notice = ready!(self.notices.poll_recv(context));
+        let Self { notices, keyspace, .. } = &mut *self;
+        let notice = ready!(notices.poll_recv(keyspace, context));
         if matches!(&notice, Some(Notice::Events { events, .. }) if events.len() > INLINE_EVENTS_MAX)
         {
             self.large = notice;
