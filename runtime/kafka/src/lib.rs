@@ -34,6 +34,7 @@ pub mod simulation;
 mod topic_settings;
 mod transactions;
 mod user_routes;
+mod warning_limit;
 
 pub use cluster::{
     CLUSTER_KIND, GROUPS_KIND, PARTITION_KIND, TRANSACTIONS_KIND, WITH_TRANSACTIONS,

@@ -19,8 +19,8 @@ mod versions;
 use std::io::IoSlice;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use polyraft_service::listener::Connection;
@@ -35,6 +35,7 @@ use crate::log::Logs;
 use crate::metrics::{CloseReason, METERS};
 use crate::partition::LargeBatch;
 use crate::protocol::ApiKey;
+use crate::warning_limit::WarningLimit;
 
 /// Produce requests of one connection that may wait for their responses.
 const IN_FLIGHT_MAX: u32 = 64;
@@ -44,8 +45,6 @@ const WRITE_STALL_MAX: Duration = Duration::from_secs(30);
 const LINGER_MAX: Duration = Duration::from_secs(2);
 /// Of one vectored write.
 const CHUNKS_MAX: usize = 64;
-/// Between two warnings about ended connections.
-const WARNING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What the connections of one node share.
 pub struct Server {
@@ -54,7 +53,7 @@ pub struct Server {
     memory: RequestMemory,
     /// One permit per password that is being checked.
     sign_ins: Arc<Semaphore>,
-    warned: Mutex<Option<Instant>>,
+    end_warnings: WarningLimit<1>,
 }
 
 /// What differs between the listeners of a node.
@@ -123,7 +122,7 @@ impl Server {
             logs,
             coordinators,
             sign_ins,
-            warned: Mutex::default(),
+            end_warnings: WarningLimit::default(),
         })
     }
 
@@ -164,9 +163,7 @@ impl Server {
     fn report(&self, peer: SocketAddr, end: End) {
         let End::Because(reason, why) = end else { return };
         METERS.count_closed(reason);
-        let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
-        if warned.is_none_or(|last| last.elapsed() >= WARNING_INTERVAL) {
-            *warned = Some(Instant::now());
+        if self.end_warnings.allows() {
             tracing::warn!(%peer, why, "a Kafka client's connection is ended");
         }
     }

@@ -26,7 +26,8 @@ struct AllLags {
 /// One group's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Lag {
-    pub records: u64,
+    /// `None` while it is unknown.
+    pub records: Option<u64>,
     pub has_members: bool,
 }
 
@@ -84,11 +85,11 @@ impl LagShare {
             false => lags.by_coordinator.insert(self.0, groups),
         };
         let all = lags.by_coordinator.values().flat_map(BTreeMap::values);
-        let largest = all.filter(|lag| lag.has_members).map(|lag| lag.records).max().unwrap_or(0);
-        metrics::gauge!("polyraft_kafka_consumer_lag_max_records").set(largest as f64);
+        let largest = all.filter(|lag| lag.has_members).filter_map(|lag| lag.records).max();
+        metrics::gauge!("polyraft_kafka_consumer_lag_max_records").set(largest.unwrap_or(0) as f64);
         for (group, records) in lags.series() {
             metrics::gauge!("polyraft_kafka_consumer_lag_records", "consumer_group" => group)
-                .set(records as f64);
+                .set(records.map_or(f64::NAN, |it| it as f64));
         }
     }
 }
@@ -101,18 +102,20 @@ impl Drop for LagShare {
 
 impl AllLags {
     /// The value of each series. That of a group that has gone is 0.
-    fn series(&mut self) -> BTreeMap<Arc<str>, u64> {
+    fn series(&mut self) -> BTreeMap<Arc<str>, Option<u64>> {
         let others = Arc::<str>::from(OTHERS);
-        let known = self.named.iter().chain([&others]);
-        let mut series = BTreeMap::from_iter(known.map(|name| (name.clone(), 0)));
+        let mut series = BTreeMap::<_, Option<u64>>::new();
         for (group, Lag { records, .. }) in self.by_coordinator.values().flatten() {
-            let limit = if *records >= NOTABLE_RECORDS { NAMED_MAX } else { NAMED_MAX / 2 };
+            let limit = if *records >= Some(NOTABLE_RECORDS) { NAMED_MAX } else { NAMED_MAX / 2 };
             if self.named.len() < limit {
                 self.named.insert(group.clone());
             }
             let name = if self.named.contains(group) { group } else { &others };
             let value = series.entry(name.clone()).or_default();
             *value = (*value).max(*records);
+        }
+        for name in self.named.iter().chain([&others]) {
+            series.entry(name.clone()).or_insert(Some(0));
         }
         series
     }
@@ -140,10 +143,12 @@ mod tests {
             lags.by_coordinator.insert(1, groups.collect());
             lags.series()
         };
-        let small = series_with("small", 7);
-        assert_eq!((small.len(), small["small000"], small[OTHERS]), (NAMED_MAX / 2 + 1, 7, 7));
-        let large = series_with("large", 5_000);
-        assert_eq!((large.len(), large["small000"]), (NAMED_MAX + 1, 0));
-        assert_eq!((large["large000"], large[OTHERS]), (5_000, 5_000));
+        let small = series_with("small", Some(7));
+        assert_eq!(small.len(), NAMED_MAX / 2 + 1);
+        assert_eq!([small["small000"], small[OTHERS]], [Some(7); 2]);
+        assert_eq!(series_with("small", None)["small000"], None);
+        let large = series_with("large", Some(5_000));
+        assert_eq!((large.len(), large["small000"]), (NAMED_MAX + 1, Some(0)));
+        assert_eq!([large["large000"], large[OTHERS]], [Some(5_000); 2]);
     }
 }

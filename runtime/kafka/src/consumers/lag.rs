@@ -24,7 +24,7 @@ const INTERVAL: Duration = Duration::from_secs(15);
 const ROUND_READS_MAX: usize = 512;
 /// No read begins later than this in either half of a round.
 const ROUND_MAX: Duration = Duration::from_secs(5);
-/// A partition that takes longer to answer counts as 0, makes the lag partial, and keeps it from falling.
+/// A partition that takes longer to answer keeps the lag from falling, or leaves it unknown.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 /// A group with fewer records to read is not lagging.
@@ -117,7 +117,10 @@ impl Lags {
                 table.group(id).inspect(|group| lag.has_members = is_active(group)).is_some()
             });
         })?;
-        let lag = |it: &Measurement| Lag { records: it.lag.records, has_members: it.has_members };
+        let lag = |Measurement { lag, has_members, .. }: &Measurement| Lag {
+            records: Some(lag.records).filter(|_| !lag.is_unknown),
+            has_members: *has_members,
+        };
         Ok(self.by_group.iter().map(|(id, it)| (id.clone(), lag(it))).collect())
     }
 }
@@ -147,6 +150,8 @@ impl Measurement {
         let is_uncommitted = |topic| tally.uncommitted.get(topic) != Some(&0);
         lag.is_partial = tally.is_partial || tally.subscribed.iter().flatten().any(is_uncommitted);
         lag.is_behind = records >= LAGGING_RECORDS;
+        lag.is_unknown =
+            tally.is_partial && !lag.is_behind && before.is_none_or(|it| it.lag.is_unknown);
         lag.is_lagging = is_stuck && lag.is_behind;
         lag.topic = largest.map(|(topic, _)| topic.clone()).unwrap_or_default();
         lag.other_topics = tally.by_topic.len().saturating_sub(1);
@@ -248,6 +253,17 @@ mod tests {
             Measurement::of(&Tally { is_partial: true, ..Tally::default() }, true, Some(&before))
                 .lag;
         assert_eq!((lag.records, lag.is_partial), (5_000, true));
+    }
+
+    #[test]
+    fn a_new_coordinator_does_not_know_a_lag_until_every_partition_has_answered() {
+        let (silent, whole) = (Tally { is_partial: true, ..Tally::default() }, Tally::default());
+        let mut last = None;
+        let unknown = [&silent, &silent, &whole, &silent].map(|tally| {
+            let measurement = Measurement::of(tally, true, last.as_ref());
+            last.insert(measurement).lag.is_unknown
+        });
+        assert_eq!(unknown, [true, true, false, false]);
     }
 
     #[test]

@@ -22,12 +22,12 @@ use super::limits::{PARTITION_BYTES_MAX, QUEUE_BYTES_MAX, WRITE_BYTES_MAX};
 use crate::protocol::ErrorCode;
 use crate::protocol::join_group::JoinGroupResponse;
 use crate::protocol::sync_group::{SyncGroupRequest, SyncGroupResponse};
+use crate::warning_limit::WarningLimit;
 
 /// Counted for each group and each queued command, beside their own bytes.
 const OVERHEAD_BYTES: usize = 512;
 /// New groups leave the last quarter to the existing ones, whose assignments come and go with each rebalance.
 const NEW_GROUPS_BYTES_MAX: usize = PARTITION_BYTES_MAX / 4 * 3;
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub struct Table {
@@ -42,7 +42,7 @@ pub struct Table {
     queue: VecDeque<Write>,
     queue_bytes: usize,
     /// When the log last told of a group that did not fit.
-    warned_at: Option<tokio::time::Instant>,
+    full_warnings: WarningLimit<60>,
 }
 
 /// A command, and what waits for it.
@@ -270,8 +270,7 @@ impl Table {
             return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
         }
         if self.bytes >= NEW_GROUPS_BYTES_MAX {
-            if self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
-                self.warned_at = Some(tokio::time::Instant::now());
+            if self.full_warnings.allows() {
                 let (refused, groups, bytes) = (id, self.groups.len(), self.bytes);
                 tracing::warn!(
                     refused,

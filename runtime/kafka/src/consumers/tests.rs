@@ -566,8 +566,8 @@ async fn lag_is_summed_over_the_subscribed_partitions_and_without_members_over_a
     member.commit(&[("orders", 0, 3, 0), ("orders", 1, 8, 0), ("other", 0, 0, 0)]).await;
     let (coordinator, mut lags) = (member.node.of_group(GROUP).await.unwrap(), Lags::default());
     let lag = lags.round(&coordinator, &member.node.cluster).await.unwrap()[GROUP];
-    assert_eq!((lag.records, lag.has_members), (7 + 2, true));
+    assert_eq!((lag.records, lag.has_members), (Some(7 + 2), true));
     member.leave().await;
     let lag = lags.round(&coordinator, &member.node.cluster).await.unwrap()[GROUP];
-    assert_eq!((lag.records, lag.has_members), (7 + 2 + 10, false));
+    assert_eq!((lag.records, lag.has_members), (Some(7 + 2 + 10), false));
 }

@@ -449,7 +449,7 @@ fn appended(
     })
 }
 
-/// What the client is told of the state machine's `code`.
+/// The client's error for a batch that the state machine has rejected with `code`.
 fn rejection(code: ErrorCode, header: &BatchHeader) -> Invalid {
     let BatchHeader { producer_id, producer_epoch, base_sequence, .. } = header;
     let out_of_order = format!(
@@ -458,7 +458,7 @@ fn rejection(code: ErrorCode, header: &BatchHeader) -> Invalid {
     match code {
         ErrorCode::CORRUPT_MESSAGE => refusal(code, "a part of the batch was skipped"),
         ErrorCode::INVALID_TXN_STATE => {
-            refusal(code, "a producer with an open transaction may send only transactional batches")
+            refusal(code, "a transactional producer may send only transactional batches")
         }
         // The retry asks the coordinator.
         ErrorCode::CONCURRENT_TRANSACTIONS => refusal(

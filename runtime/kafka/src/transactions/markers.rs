@@ -1,15 +1,16 @@
 //! Markers: brings a transaction's end to its participants.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use polyraft::{Priority, Registry, TopicId, with_causes};
 use polyraft_service::mutation::may_pause;
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::cluster::{Cluster, GROUPS_KIND};
 use crate::participant::{End, PartitionId};
+use crate::warning_limit::WarningLimit;
 use crate::{consumers, partition};
 
 /// First attempts of one coordinator that are in flight, and as many later ones. So a participant that is down delays no other.
@@ -19,27 +20,19 @@ const ATTEMPT_MAX: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 /// A warning follows this many attempts, but none so soon after another.
 const ATTEMPTS_UNTOLD: u32 = 20;
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The markers of one coordinator.
 pub struct Markers {
     cluster: Arc<Cluster>,
     first_attempts: Semaphore,
     retries: Semaphore,
-    warned: Mutex<Option<Instant>>,
+    wait_warnings: WarningLimit<60>,
 }
 
 impl Markers {
     pub fn new(cluster: Arc<Cluster>) -> Arc<Self> {
         let [first_attempts, retries] = [IN_FLIGHT_MAX; 2].map(Semaphore::new);
-        Arc::new(Self { cluster, first_attempts, retries, warned: Mutex::default() })
-    }
-
-    fn may_warn(&self) -> bool {
-        let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
-        let may = warned.is_none_or(|at| at.elapsed() > WARNING_INTERVAL);
-        *warned = may.then(Instant::now).or(*warned);
-        may
+        Arc::new(Self { cluster, first_attempts, retries, wait_warnings: WarningLimit::default() })
     }
 
     /// Returns once `participant` has applied `end`, or exists no more.
@@ -51,7 +44,7 @@ impl Markers {
                 if attempts == 0 { &self.first_attempts } else { &self.retries }.acquire().await;
             let Err(error) = attempt(&self.cluster, participant, &end).await else { return };
             drop(turn);
-            if attempts >= ATTEMPTS_UNTOLD && self.may_warn() {
+            if attempts >= ATTEMPTS_UNTOLD && self.wait_warnings.allows() {
                 let registry = self.cluster.node.metadata();
                 let topic = registry
                     .topic_by_id(TopicId::new(participant.topic()))

@@ -101,6 +101,18 @@ fn the_stable_offset_is_never_below_the_start_and_open_producers_do_not_expire()
 }
 
 #[test]
+fn a_lag_ends_at_the_first_open_transaction() {
+    let lag = |log: &Log| log.ask(Query { counted_from: Some(0), ..Query::default() }).records;
+    let mut log = Log::new();
+    log.produce((2, 0, 0), 1).unwrap();
+    log.write(1, 10, 0).unwrap();
+    log.produce((2, 0, 1), 1).unwrap();
+    assert_eq!(lag(&log), Some(1));
+    log.end(1, 10, true);
+    assert_eq!(lag(&log), Some(4));
+}
+
+#[test]
 fn open_transactions_are_bounded() {
     let mut log = Log::new();
     (0..OPEN_MAX as i64).for_each(|id| assert!(log.write(id, 10, 0).is_ok()));

@@ -81,6 +81,8 @@ pub struct Lag {
     pub records: u64,
     /// Whether some partition has not answered, or has no commit, so that they may be more.
     pub is_partial: bool,
+    /// Whether a partition has not answered since the coordinator began, and the others have few records.
+    pub is_unknown: bool,
     /// Whether they are many.
     pub is_behind: bool,
     /// Whether an operator should look at it.

@@ -296,6 +296,7 @@ fn consumer_row(node: u64, group: &ConsumerGroup) -> Row {
     let (level, state) = match (lag.as_ref().is_some_and(|it| it.is_lagging), members) {
         (true, 0) => (Level::Warning, "lagging, no members"),
         (true, _) => (Level::Warning, "lagging"),
+        _ if lag.as_ref().is_some_and(|it| it.is_unknown) => (Level::Note, "lag unknown"),
         _ if is_rebalancing => (Level::Note, "rebalancing"),
         (false, 0) if lag.as_ref().is_some_and(|it| it.is_behind) => {
             (Level::Note, "behind, no members")
