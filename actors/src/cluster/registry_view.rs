@@ -39,6 +39,10 @@ struct View {
 impl View {
     fn apply(&mut self, mut changes: Vec<MetadataChange>) {
         changes.retain(|change| change.revision() > self.registry.revision());
+        // Beforehand, so that the routes and the watchers can follow all of these changes.
+        if !changes.is_empty() {
+            self.history.fit(&self.registry);
+        }
         let mut pool = self.pool.as_ref().and_then(|pool| pool.lock().ok());
         let shared = pool.as_mut().and_then(|pool| pool.share(&mut changes));
         for change in changes {

@@ -25,6 +25,10 @@ use crate::ports::state_machine::{State, StateError};
 
 /// Bytes of the latest changes that are kept in memory.
 const HISTORY_BYTES_MAX: usize = 16 << 20;
+/// The same for a small registry, of which all rows are cheaper to read than many changes.
+const HISTORY_BYTES_MIN: usize = 512 << 10;
+/// Between the two, for each group.
+const HISTORY_BYTES_PER_GROUP: usize = 4 << 10;
 /// What a kept row takes beside its bytes.
 const ROW_OVERHEAD_BYTES: usize = 128;
 /// An answer ends with the change or the row that reaches this size.
@@ -100,7 +104,16 @@ impl History {
         }
         self.bytes += bytes;
         self.changes.push_back(change);
-        while self.bytes > HISTORY_BYTES_MAX {
+        self.keep(HISTORY_BYTES_MAX);
+    }
+
+    /// Forgets the oldest changes beyond what the size of `registry` justifies. The last one stays.
+    pub fn fit(&mut self, registry: &Registry) {
+        self.keep(HISTORY_BYTES_MIN.max(registry.groups.len() * HISTORY_BYTES_PER_GROUP));
+    }
+
+    fn keep(&mut self, bytes_max: usize) {
+        while self.bytes > bytes_max && self.changes.len() > 1 {
             self.bytes -= self.changes.pop_front().map_or(self.bytes, |oldest| oldest.bytes());
         }
     }

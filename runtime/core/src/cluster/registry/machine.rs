@@ -45,6 +45,7 @@ impl RegistryMachine {
         }
         rows.retain(|row| row.value.is_some() || !Mutation::DeletionOmitted.is_on());
         self.history.push(MetadataChange::new(self.registry.revision, rows));
+        self.history.fit(&self.registry);
         Ok(())
     }
 }

@@ -179,6 +179,21 @@ fn pages_add_up_to_the_registry_although_it_changes_and_restarts_between_them() 
 }
 
 #[test]
+fn a_registry_keeps_more_changes_the_more_groups_it_has() {
+    let keeps = |partitions, changes| {
+        let mut log = labelled(&["a"; 3]);
+        create(&mut log, spec("t").partitions(partitions), 3);
+        let mut reader = Reader::new(log.registry().revision());
+        for leader in [None, Some(node(2))].into_iter().cycle().take(changes) {
+            log.apply(&LayoutCommand::SetLeader(FIRST_GROUP, leader).into()).unwrap();
+        }
+        let answer = log.machine.query(&log.rows, &reader.position().unwrap().encode()).unwrap();
+        matches!(reader.take(answer).unwrap(), Update::Changes(changes) if !changes.is_empty())
+    };
+    assert_eq!([keeps(1, 1_000), keeps(1, 4_000), keeps(900, 4_000)], [true, false, true]);
+}
+
+#[test]
 fn the_bytes_of_one_change_do_not_grow_with_the_partitions() {
     let [few, many] = [1, 900].map(|partitions| {
         let mut log = labelled(&["a"; 3]);
