@@ -103,7 +103,7 @@ pub struct Journal<T> {
     pub(crate) record_bytes: u64,
     /// Of the records that garbage collection removed.
     pub(crate) collected_bytes: u64,
-    /// Appended since dead records were last looked for.
+    /// Appended since dead records were last looked for. A record counts at least as one row's share of a step.
     pub(crate) unchecked_bytes: u64,
     /// Only that of a data directory has one.
     pub(crate) end: Option<LogEnd>,
@@ -300,7 +300,8 @@ impl<T: TableStore> Journal<T> {
         self.next_sequence += 1;
         self.records.push_back((sequence, bytes));
         self.record_bytes += bytes;
-        self.unchecked_bytes += bytes;
+        let JournalOptions { gc_step_bytes, gc_step_rows, .. } = self.options;
+        self.unchecked_bytes += bytes.max(gc_step_bytes / gc_step_rows.max(1) as u64);
         let entries = plan.iter().map(|(append, _)| append.entries.len() as u64).sum();
         Ok(CommitStats { bytes, entries, sync })
     }

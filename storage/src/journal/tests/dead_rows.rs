@@ -54,3 +54,17 @@ fn dead_records_go_before_the_journal_is_full() {
     let kept = reopened.restore(group(1), LogIndex::ZERO).unwrap().entries;
     assert!(kept == Vec::from_iter((400 - KEPT + 1..=400).map(large)));
 }
+
+/// Goal: the same for records so small that a step's rows end long before its bytes.
+#[test]
+fn small_dead_records_go_as_fast_as_they_come() {
+    let options =
+        JournalOptions { journal_bytes_max: 1 << 30, gc_step_bytes: 1 << 20, gc_step_rows: 4 };
+    let mut journal = Journal::open(disk(), options).unwrap();
+    journal.commit(&[create(1)]).unwrap();
+    for at in 1..=1_000_u64 {
+        journal.commit(&[append(1, at..=at, 1), compact(1, at - 1, 1)]).unwrap();
+        journal.collect_garbage().unwrap();
+        assert!(journal.records.len() < 64, "{} records at {at}", journal.records.len());
+    }
+}
