@@ -345,6 +345,7 @@ impl Group {
                 false => share.of_one_group(sharing),
             });
             self.replica.keep_for_catch_up(share.catch_up_of_one_group(groups));
+            self.replica.expire_tail();
         }
     }
 

@@ -8,7 +8,7 @@
 //! Before it, it keeps a tail for replicas that will lag, of at most `keep_entries` entries, and only
 //! while the log as a whole has at most `keep_bytes` (RF-9), or its share if that is less. The floor is what every replica
 //! has durably, as its leader says with every append and heartbeat. What a replica lacks is kept up to a
-//! limit: beyond it the oldest entries go, and the replica will need a snapshot of the state.
+//! limit: beyond it the oldest entries go, and the replica will need a snapshot of the state. A tail may also expire with time.
 //!
 //! Bytes are known for the entries that this incarnation has appended or restored into memory. They are marked a sixteenth
 //! of the cap apart, or half of the share, so a log may be cut that much, plus one entry, too far. Older entries count as
@@ -55,6 +55,10 @@ pub struct Compaction {
     end_bytes: u64,
     /// The first entry whose bytes are known.
     known_from: Option<LogIndex>,
+    /// The tail has expired up to here.
+    expired: LogIndex,
+    /// The index up to which it expires next, and the tick at which it does.
+    expiring: (LogIndex, u64),
 }
 
 impl Compaction {
@@ -70,6 +74,8 @@ impl Compaction {
             start_bytes: 0,
             end_bytes: 0,
             known_from: None,
+            expired: LogIndex::ZERO,
+            expiring: (LogIndex::ZERO, 0),
         }
     }
 
@@ -92,6 +98,15 @@ impl Compaction {
     /// Cuts the catch-up tail once the log exceeds `bytes` charged bytes. The limits of [`Retention`] still apply.
     pub fn keep_for_catch_up(&mut self, bytes: u64) {
         self.share_bytes = bytes;
+    }
+
+    /// Gives up the part of the tail that has been safe for `lifetime` ticks or more. With frequent calls, no entry stays twice as long.
+    pub(crate) fn expire_tail(&mut self, tick: u64, lifetime: u64) {
+        let (index, due) = self.expiring;
+        if tick >= due {
+            self.expired = index;
+            self.expiring = (self.floor.min(self.durable_applied), tick + lifetime);
+        }
     }
 
     /// The state of this replica is durable up to `index`.
@@ -146,7 +161,9 @@ impl Compaction {
         let by_entries = (gain > 0 && gain >= self.retention.step_entries).then_some(by_entries);
         let by_bytes =
             self.first_mark_to_keep(safe, self.tail_bytes_max()).filter(|mark| *mark > compacted);
-        let target = by_entries.max(by_bytes).max(self.cut_of_older(compacted, last))?;
+        let by_age = Some(self.expired.min(safe)).filter(|expired| *expired > compacted);
+        let target =
+            by_entries.max(by_bytes).max(by_age).max(self.cut_of_older(compacted, last))?;
         while let Some(&(_, bytes)) = self.marks.front().filter(|(at, _)| *at <= target) {
             self.marks.pop_front();
             self.start_bytes = bytes;

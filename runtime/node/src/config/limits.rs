@@ -22,7 +22,7 @@ pub struct LimitsConfig {
     pub proposal_deadline: Duration,
     /// Entries kept in a log once every replica has them and they are durably applied here. Entries
     /// that some replica lacks are kept beyond this, as far as [`StorageConfig::log_map_bytes`] allows.
-    /// Fewer spares disk. From 1. Default 5,000.
+    /// A group with snapshots keeps them for 300 to 600 election timeouts. Fewer spares disk. From 1. Default 5,000.
     pub catch_up_entries: u64,
     /// Charged bytes (data and 32 per entry) of a log beyond which fewer than those entries are kept.
     /// Within a sixteenth and one entry; entries applied before the last start count as nothing. At

@@ -51,6 +51,20 @@ fn a_floor_beyond_the_own_log_is_cut_to_it() {
 }
 
 #[test]
+fn a_tail_expires_a_lifetime_after_all_have_it_and_what_a_member_lacks_stays() {
+    let mut compaction = Compaction::new(retention(5_000, 1 << 20, 1_000), LAST);
+    let mut compacted = LogIndex::ZERO;
+    let starts =
+        [(0, 10), (99, 20), (100, 30), (199, 30), (200, 30), (900, 30)].map(|(tick, floor)| {
+            compaction.raise_floor(LogIndex::new(floor));
+            compaction.expire_tail(tick, 100);
+            compacted = compaction.due(compacted, LAST).unwrap_or(compacted);
+            compacted.get()
+        });
+    assert_eq!(starts, [0, 0, 10, 10, 30, 30]);
+}
+
+#[test]
 fn bounds_never_fall() {
     let mut compaction = Compaction::new(retention(0, 1 << 20, 1), LogIndex::ZERO);
     for index in [9, 3] {

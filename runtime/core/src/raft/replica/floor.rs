@@ -14,6 +14,9 @@ use super::Replica;
 use crate::ids::LogIndex;
 use crate::ports::GroupAppend;
 
+/// Election timeouts for which a log keeps entries that all members have: five minutes by default.
+const TAIL_TIMEOUTS: u64 = 300;
+
 impl<W, R> Replica<W, R> {
     /// What another member lacks is kept while the log has at most this many charged bytes, 32 per entry
     /// included. Beyond that the oldest entries go, and the member will need a snapshot of the state.
@@ -24,6 +27,12 @@ impl<W, R> Replica<W, R> {
     /// Compacts entries that all members have once the log exceeds `bytes` charged bytes. The retention's limits still apply.
     pub fn keep_for_catch_up(&mut self, bytes: u64) {
         self.compaction.keep_for_catch_up(bytes);
+    }
+
+    /// Compacts entries that all members have had for 300 election timeouts or more. Call it whenever entries are applied.
+    /// Without it, the tail of a slow group keeps the journal growing for days.
+    pub fn expire_tail(&mut self) {
+        self.compaction.expire_tail(self.tick, TAIL_TIMEOUTS * self.config.election_ticks);
     }
 
     /// The charged bytes of the log. Those of entries from before the start are estimated.
