@@ -18,6 +18,7 @@ mod group_churn;
 mod heartbeats;
 mod large_data;
 mod leaks;
+mod log_expiry;
 mod log_lines;
 mod lying_member;
 mod members;
