@@ -162,8 +162,13 @@ def cycles(options: argparse.Namespace, folder: Path) -> None:
         cluster.wait_healthy()
         say(cluster.cli("cluster", "compare").strip().splitlines()[-1])
     with Cluster(options.binary, folder / "new", base_port=options.base_port) as cluster, Copiers(cluster) as copiers:
-        say(cluster.cli("cluster", "restore", folder / "backups").strip().splitlines()[-1])
+        whole = cluster.cli("cluster", "restore", folder / "backups")
+        say(whole.strip().splitlines()[-1])
         copiers.conclude()
+        require("may be torn" not in whole, f"a whole restore warns:\n{whole}")
+        for name in (TOPIC, "default"):
+            part = cluster.cli("cluster", "restore", folder / "backups", "--group", name, "--replace", "--anew", "--dry-run")
+            require(("may be torn" in part) == (name == TOPIC), f"only the restore of a topic may warn:\n{part}")
 
 
 if __name__ == "__main__":

@@ -53,7 +53,7 @@ table! {
     Gauge "polyraft_kafka_consumer_lag_max_records" Count [] None "consumer groups"
         => "Records that the consumer group furthest behind has not committed, among those with members that are coordinated here.";
     Gauge "polyraft_kafka_consumer_lag_records" Count [GROUP] None "consumer groups"
-        => "Records that a consumer group has not committed, with members or without, at the node that coordinates it. NaN while a partition has not answered that node yet.";
+        => "Records that a consumer group has not committed, with members or without, at the node that coordinates it. NaN at a former coordinator, and while a partition has not answered a new one.";
     Gauge "polyraft_kafka_disk_full" Count [] None "a disk that takes no records"
         => "1 while this node's disk is too full for records: partitions without enough other voters refuse producers.";
     Counter "polyraft_kafka_errors_total" Count [DATA_API, ERROR] None "a Kafka client that misbehaves"

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::interest::Interest;
 use crate::keyspace::handle::KeyspaceHandle;
@@ -70,12 +70,16 @@ impl Permit {
     pub async fn renew(&mut self, keyspace: &KeyspaceHandle) -> Result<(), Status> {
         let count = self.changes.count.load(SeqCst);
         if self.checked != count {
-            keyspace.read(self.query(), keyspace.group().is_here()).await.map_err(|status| {
-                let why = status.message();
-                Status::unavailable(format!("polyraft: users or roles have changed ({why})"))
-            })?;
+            keyspace.read(self.query(), keyspace.group().is_here()).await.map_err(resumable)?;
             self.checked = count;
         }
         Ok(())
     }
+}
+
+fn resumable(status: Status) -> Status {
+    if status.code() == Code::Unavailable {
+        return status;
+    }
+    Status::unavailable(format!("polyraft: users or roles have changed ({})", status.message()))
 }

@@ -101,7 +101,7 @@ impl Drop for LagShare {
 }
 
 impl AllLags {
-    /// The value of each series. That of a group that has gone is 0.
+    /// The value of each series. That of a group that is not coordinated here any more is unknown.
     fn series(&mut self) -> BTreeMap<Arc<str>, Option<u64>> {
         let others = Arc::<str>::from(OTHERS);
         let mut series = BTreeMap::<_, Option<u64>>::new();
@@ -114,9 +114,10 @@ impl AllLags {
             let value = series.entry(name.clone()).or_default();
             *value = (*value).max(*records);
         }
-        for name in self.named.iter().chain([&others]) {
-            series.entry(name.clone()).or_insert(Some(0));
+        for name in &self.named {
+            series.entry(name.clone()).or_default();
         }
+        series.entry(others).or_insert(Some(0));
         series
     }
 }
@@ -148,7 +149,7 @@ mod tests {
         assert_eq!([small["small000"], small[OTHERS]], [Some(7); 2]);
         assert_eq!(series_with("small", None)["small000"], None);
         let large = series_with("large", Some(5_000));
-        assert_eq!((large.len(), large["small000"]), (NAMED_MAX + 1, Some(0)));
+        assert_eq!((large.len(), large["small000"]), (NAMED_MAX + 1, None));
         assert_eq!([large["large000"], large[OTHERS]], [Some(5_000); 2]);
     }
 }

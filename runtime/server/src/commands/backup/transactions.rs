@@ -23,7 +23,8 @@ pub(super) async fn warn_after(remote: &Remote, done: &Restored) -> Result<(), C
     let is_whole = is_all_restored && groups.iter().all(|it| it.is_at_moment);
     let may_lack_coordinators = !is_of_all_groups && *cluster_version >= WITH_TRANSACTIONS;
     let saved = kinds(groups);
-    if saved.is_empty() {
+    let has_partitions = done.restored.iter().chain(&done.skipped).any(|title| title.contains('/'));
+    if saved.is_empty() || !has_partitions {
         return Ok(());
     }
     let present = transfer::named_groups(remote, &[]).await;
