@@ -58,9 +58,7 @@ def measure(options: argparse.Namespace, folder: Path) -> None:
         for system in systems:
             Client(system.bootstrap).create_topic("commits", max(options.partitions))
             is_compiled = system.name == "polyraft" or options.small
-            # The JVM compiles by counts of calls, and many producers on few partitions make the most.
-            for partitions, producers in [(1, 32), (1, 32), (max(options.partitions), 4)]:
-                take_turn(folder, system, partitions, producers, options.seconds if is_compiled else KAFKA_PACED_WARM_UP_S)
+            take_turn(folder, system, max(options.partitions), 4, options.seconds if is_compiled else KAFKA_PACED_WARM_UP_S)
         say(f"\n| partitions | producers | system | {' | '.join(COLUMNS)} | each round's commits/s |\n{'|---' * 8}|")
         for load in itertools.product(options.partitions, options.producers):
             rounds = [[take_turn(folder, it, *load, options.seconds) for it in systems] for _ in range(options.rounds)]

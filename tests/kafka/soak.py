@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any
 
 import script
-from cluster import Cluster, Node, require, wait_for
+from cluster import Cluster, Failure, Node, require, wait_for
 from script import MIB, say
 from tools import use_python_clients
 from writers import Etcdctl, Librdkafka
@@ -74,11 +74,18 @@ def churn_kafka(settings: dict[str, object], number: int) -> None:
 
         def has_all() -> bool:
             for record in consumer.consume(3, 0.5):
-                if not record.error():
+                if record.error():
+                    say(f"{name}: {record.error()}")
+                else:
                     read.setdefault(record.partition(), record.value())
             return len(read) == 3
 
-        wait_for(f"the records of {name}", has_all, WAIT_S)
+        try:
+            wait_for(f"the records of {name}", has_all, WAIT_S)
+        except Failure:
+            say(f"{name}: read {read} at {consumer.position(consumer.assignment())}")
+            subprocess.run(["kcat", "-Ceq", "-b", str(settings["bootstrap.servers"]), "-t", name, "-f", "%p %o %s\n"], timeout=WAIT_S, check=False)
+            raise
         require(set(read.values()) == {b"committed"}, f"{name} has {read}")
         consumer.commit(offsets=[TopicPartition(name, 0, 1)])
     repeated(lambda: admin.delete_consumer_groups([name]), "GROUP_ID_NOT_FOUND")
