@@ -16,6 +16,8 @@ use crate::protocol::ErrorCode;
 use crate::protocol::offset_fetch::*;
 use crate::security::{Caller, Resource};
 
+/// From this version on, clients know `UNSTABLE_OFFSET_COMMIT`.
+const WITH_STABLE_OFFSETS: i16 = 7;
 /// From this version on, a request has a list of groups.
 const WITH_MANY_GROUPS: i16 = 8;
 
@@ -51,7 +53,7 @@ impl Coordinators {
         for asked in request.groups.iter().filter(|it| named.insert(&it.group_id)) {
             let (topics, error_code) = match fetch.group(&asked.group_id, &asked.topics).await {
                 Ok(topics) => (topics, ErrorCode::NONE),
-                Err(error) => (Vec::new(), error),
+                Err(error) => (beside_error(&asked.topics, error, version), error),
             };
             let group_id = asked.group_id.clone();
             response.groups.push(OffsetFetchResponseGroup { group_id, topics, error_code });
@@ -74,11 +76,7 @@ impl Fetch<'_> {
         let asked = request.topics.map(|topics| Vec::from_iter(topics.into_iter().map(newer)));
         let (topics, error_code) = match self.group(&request.group_id, &asked).await {
             Ok(topics) => (topics, ErrorCode::NONE),
-            // Version 1 has no code for the whole response.
-            Err(error) if version < 2 => {
-                (asked.iter().flatten().map(|it| refused(it, error)).collect(), error)
-            }
-            Err(error) => (Vec::new(), error),
+            Err(error) => (beside_error(&asked, error, version), error),
         };
         let partition = |it: OffsetFetchResponsePartitions| OffsetFetchResponsePartition {
             partition_index: it.partition_index,
@@ -234,6 +232,29 @@ fn answer_named(
     OffsetFetchResponseTopics { name, topic_id, partitions: partitions.collect() }
 }
 
+/// The partitions in the answer for a group that has an `error`.
+fn beside_error(
+    asked: &Option<Vec<OffsetFetchRequestTopics>>,
+    error: ErrorCode,
+    version: i16,
+) -> Topics {
+    let code = match error {
+        // Version 1 has no code for the whole response.
+        _ if version < 2 => error,
+        // librdkafka asks again only if a partition has this code. Without it, its consumer keeps its partitions and never
+        // reads them. Other clients go by the group's error.
+        ErrorCode::NOT_COORDINATOR
+        | ErrorCode::COORDINATOR_NOT_AVAILABLE
+        | ErrorCode::COORDINATOR_LOAD_IN_PROGRESS
+            if version >= WITH_STABLE_OFFSETS =>
+        {
+            ErrorCode::UNSTABLE_OFFSET_COMMIT
+        }
+        _ => return Vec::new(),
+    };
+    asked.iter().flatten().map(|it| refused(it, code)).collect()
+}
+
 fn refused(asked: &OffsetFetchRequestTopics, error: ErrorCode) -> OffsetFetchResponseTopics {
     let partitions = asked.partition_indexes.iter().map(|index| fetched(*index, Err(error)));
     let (name, topic_id) = (asked.name.clone(), asked.topic_id);
@@ -253,5 +274,24 @@ fn fetched(partition_index: i32, stored: Stored) -> OffsetFetchResponsePartition
         committed_leader_epoch: offset.leader_epoch,
         metadata: Some(offset.metadata),
         error_code,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_moved_coordinator_makes_librdkafka_ask_again_and_a_refusal_does_not() {
+        let topic =
+            OffsetFetchRequestTopics { name: "t".into(), topic_id: 0, partition_indexes: vec![3] };
+        let codes = |error, version| {
+            let topics = beside_error(&Some(vec![topic.clone()]), error, version);
+            Vec::from_iter(topics.iter().flat_map(|it| &it.partitions).map(|it| it.error_code))
+        };
+        assert_eq!(codes(ErrorCode::NOT_COORDINATOR, 9), [ErrorCode::UNSTABLE_OFFSET_COMMIT]);
+        assert_eq!(codes(ErrorCode::NOT_COORDINATOR, 6), []);
+        assert_eq!(codes(ErrorCode::NOT_COORDINATOR, 1), [ErrorCode::NOT_COORDINATOR]);
+        assert_eq!(codes(ErrorCode::GROUP_AUTHORIZATION_FAILED, 9), []);
     }
 }
