@@ -18,6 +18,7 @@ use std::{fmt, io};
 
 use bytes::Bytes;
 use polyraft_core::ids::GroupId;
+use polyraft_core::ports::files::OpenFile;
 
 pub use self::disk::DiskFiles;
 pub use self::memory::MemoryFiles;
@@ -72,6 +73,10 @@ pub trait FileStore: fmt::Debug + Send + Sync {
     }
     /// All bytes of `range`.
     fn read(&self, folder: Folder, file: u64, range: Range<u64>) -> io::Result<Vec<u8>>;
+    /// Opens a file, so that it stays readable after its removal. A store may refuse that.
+    fn keep_open(&self, _folder: Folder, _file: u64) -> io::Result<Box<dyn OpenFile>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
     /// The length of a file; 0 if it is missing.
     fn length(&self, folder: Folder, file: u64) -> io::Result<u64> {
         Ok(self.list(folder)?.get(&file).copied().unwrap_or(0))

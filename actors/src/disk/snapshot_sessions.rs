@@ -45,11 +45,9 @@ pub(crate) struct SnapshotSessions {
 }
 
 impl SnapshotSessions {
-    /// These flushes are next: pinned passes keep what they overwrite.
+    /// These flushes are next: pinned passes keep what they overwrite or remove.
     pub fn before_flush(&mut self, flushes: &[StateFlush], store: &dyn StateSnapshots) {
-        self.each_sender(flushes, |sender, it| {
-            sender.before_flush(it.group, it.writes.keys(), store)
-        });
+        self.each_sender(flushes, |sender, it| sender.before_flush(it, store));
     }
 
     /// They are durable: what they changed is sent again. All senders together keep `memory_bytes_max` for that.

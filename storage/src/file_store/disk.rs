@@ -1,6 +1,6 @@
 //! State files on a file system: `files/GROUP-SIDE/ID`.
 //!
-//! No descriptor is kept between two calls, and a write has few at a time.
+//! Only a few removed files keep a descriptor between two calls, and a write has few at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -8,10 +8,12 @@ use std::io::{self, ErrorKind, IoSlice};
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::Duration;
 
 use polyraft_core::ids::GroupId;
+use polyraft_core::ports::files::OpenFile;
 use rustix::io::Errno;
 
 use super::{FileStore, FileWrite, Folder};
@@ -19,6 +21,8 @@ use crate::platform;
 
 /// Files that are written before the first of them is synced. They share a commit of the file system's journal.
 const OPEN_MAX: usize = 32;
+/// Files that are kept open for snapshots and backups.
+const KEPT_MAX: usize = 64;
 /// Tries to open a file while the process has no descriptor left, and the pause after each.
 const OPEN_TRIES: usize = 100;
 const OPEN_PAUSE: Duration = Duration::from_millis(50);
@@ -33,6 +37,26 @@ pub struct DiskFiles {
     root: PathBuf,
     is_read_only: bool,
     bytes: AtomicI64,
+    /// Each [`KeptFile`] has a clone.
+    kept: Arc<()>,
+}
+
+#[derive(Debug)]
+struct KeptFile {
+    file: File,
+    _counted: Arc<()>,
+}
+
+impl OpenFile for KeptFile {
+    fn read(&self, range: Range<u64>) -> io::Result<Vec<u8>> {
+        read_range(&self.file, range)
+    }
+}
+
+fn read_range(file: &File, range: Range<u64>) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![0; (range.end - range.start) as usize];
+    file.read_exact_at(&mut bytes, range.start)?;
+    Ok(bytes)
 }
 
 impl DiskFiles {
@@ -56,7 +80,7 @@ impl DiskFiles {
     /// The same for an inspection, which shortens and deletes nothing.
     pub(crate) fn read_only(root: &Path) -> Self {
         let root = std::path::absolute(root).unwrap_or_else(|_| root.into());
-        Self { root, is_read_only: true, bytes: AtomicI64::new(0) }
+        Self { root, is_read_only: true, bytes: AtomicI64::new(0), kept: Arc::default() }
     }
 
     fn folder(&self, Folder { group, is_second }: Folder) -> PathBuf {
@@ -224,10 +248,15 @@ impl FileStore for DiskFiles {
     }
 
     fn read(&self, folder: Folder, file: u64, range: Range<u64>) -> io::Result<Vec<u8>> {
-        let mut bytes = vec![0; (range.end - range.start) as usize];
-        with_patience(|| File::open(self.path(folder, file)))?
-            .read_exact_at(&mut bytes, range.start)?;
-        Ok(bytes)
+        read_range(&with_patience(|| File::open(self.path(folder, file)))?, range)
+    }
+
+    fn keep_open(&self, folder: Folder, file: u64) -> io::Result<Box<dyn OpenFile>> {
+        if Arc::strong_count(&self.kept) > KEPT_MAX {
+            return Err(io::Error::other(format!("{KEPT_MAX} removed files are open already")));
+        }
+        let file = File::open(self.path(folder, file))?;
+        Ok(Box::new(KeptFile { file, _counted: self.kept.clone() }))
     }
 
     fn first_hole(&self, folder: Folder, file: u64) -> Option<u64> {
@@ -350,6 +379,21 @@ mod tests {
         files.overwrite(folder, 7, 0, b"a").unwrap();
         assert_eq!(files.read(folder, 7, 0..3).unwrap(), b"a\0c");
         assert_eq!((files.length(folder, 7).unwrap(), files.bytes()), (3, 3));
+    }
+
+    #[test]
+    fn a_few_files_stay_readable_after_their_removal() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = DiskFiles::open(dir.path()).unwrap();
+        let folder = Folder { group: GroupId::new(1), is_second: false };
+        files.overwrite(folder, 7, 0, b"abc").unwrap();
+        let mut kept = Vec::from_iter((0..KEPT_MAX).map(|_| files.keep_open(folder, 7).unwrap()));
+        assert!(files.keep_open(folder, 7).is_err());
+        kept.pop();
+        assert!(files.keep_open(folder, 7).is_ok());
+        files.remove(folder, &[7]).unwrap();
+        assert_eq!(kept[0].read(1..3).unwrap(), b"bc");
+        assert!(kept[0].read(1..4).is_err());
     }
 
     #[test]

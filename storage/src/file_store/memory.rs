@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use polyraft_core::ids::GroupId;
+use polyraft_core::ports::files::OpenFile;
 
 use super::{FileStore, FileWrite, Folder};
 
@@ -77,6 +78,17 @@ impl Disk {
     }
 }
 
+/// A copy of a file.
+#[derive(Debug)]
+struct KeptFile(Vec<u8>);
+
+impl OpenFile for KeptFile {
+    fn read(&self, range: Range<u64>) -> io::Result<Vec<u8>> {
+        let bytes = self.0.get(range.start as usize..range.end as usize);
+        Ok(bytes.ok_or(ErrorKind::UnexpectedEof)?.to_vec())
+    }
+}
+
 impl FileStore for MemoryFiles {
     fn write(&self, writes: &[FileWrite]) -> io::Result<()> {
         let disk = &mut *self.lock();
@@ -118,6 +130,10 @@ impl FileStore for MemoryFiles {
         }
         let bytes = disk.content((folder, file))?.get(range.start as usize..range.end as usize);
         Ok(bytes.ok_or(ErrorKind::UnexpectedEof)?.to_vec())
+    }
+
+    fn keep_open(&self, folder: Folder, file: u64) -> io::Result<Box<dyn OpenFile>> {
+        Ok(Box::new(KeptFile(self.lock().content((folder, file))?.clone())))
     }
 
     fn length(&self, folder: Folder, file: u64) -> io::Result<u64> {

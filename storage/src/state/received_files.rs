@@ -137,6 +137,14 @@ impl<T: TableStore> StateFiles for TableStateStore<T> {
         read(&*self.files, folder(group, side), file, range)
     }
 
+    fn keep_open(&self, group: GroupId, file: u64) -> Option<Box<dyn files::OpenFile>> {
+        let kept = self.files.keep_open(folder(group, self.placement(group).ok()?.side), file);
+        kept.inspect_err(|error| {
+            tracing::warn!(%group, file, %error, "a removed file cannot be kept open for a snapshot or backup");
+        })
+        .ok()
+    }
+
     fn report_plain(&self, group: GroupId, block: files::Block) -> Result<bool, StorageError> {
         let rows = own_rows(&self.table.read()?, group)?;
         masked_row::report_plain((&self.table, &*self.files), &self.groups.unmasked, rows, block)

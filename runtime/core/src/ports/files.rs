@@ -338,6 +338,15 @@ impl FileEnd {
     }
 }
 
+/// A state file that stays readable after its removal. Its space is free once this is dropped.
+pub trait OpenFile: std::fmt::Debug + Send {
+    /// All stored bytes of `range`, unchecked. May block.
+    ///
+    /// # Errors
+    /// The system's, also if the file is shorter.
+    fn read(&self, range: Range<u64>) -> std::io::Result<Vec<u8>>;
+}
+
 /// The durable files of all groups on a node. Every call but [`Self::received`] may block.
 pub trait StateFiles: Sync {
     /// The files of a group.
@@ -358,6 +367,11 @@ pub trait StateFiles: Sync {
     /// As for [`Self::ends`].
     fn stored(&self, group: GroupId, file: u64, range: Range<u64>)
     -> Result<Vec<u8>, StorageError>;
+
+    /// Opens a file that a flush is about to remove. `None` if it cannot be opened, or too many are open.
+    fn keep_open(&self, _group: GroupId, _file: u64) -> Option<Box<dyn OpenFile>> {
+        None
+    }
 
     /// A read has met a block without a [`mask`] on the disk. Returns whether all of the group's files have had masks; the
     /// store then masks this one again.

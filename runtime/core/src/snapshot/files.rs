@@ -6,9 +6,11 @@
 //! Promise: every byte is checked before it leaves.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::removed_files::{RemovedFile, RemovedFiles};
 use crate::ids::GroupId;
 use crate::ports::files::{self, BLOCK_BYTES, FileEnd, FileEnds, StateFiles};
 use crate::ports::{Chunk, StorageError};
@@ -29,6 +31,24 @@ pub(super) struct FileSender {
     targets: BTreeMap<u64, Option<FileEnd>>,
 }
 
+/// Where one file is read.
+struct Source<'a> {
+    group: GroupId,
+    file: u64,
+    store: &'a dyn StateFiles,
+    kept: Option<&'a RemovedFile>,
+}
+
+impl Source<'_> {
+    fn stored(&self, range: Range<u64>) -> Result<Vec<u8>, StorageError> {
+        let Self { group, file, store, kept } = *self;
+        match kept {
+            Some(kept) => kept.stored(range).map_err(|error| files::damage(group, file, error)),
+            None => store.stored(group, file, range),
+        }
+    }
+}
+
 impl FileSender {
     pub fn to(received: FileEnds) -> Self {
         let unchecked = BTreeSet::from_iter(received.keys().copied());
@@ -47,11 +67,16 @@ impl FileSender {
         self.targets.is_empty()
     }
 
-    /// Adds about `bytes_max` of them to `rows`. Returns false if one was removed before it was sent.
+    /// Whether this pass has yet to send bytes of `file`.
+    pub fn needs(&self, file: u64) -> bool {
+        matches!(self.targets.get(&file), Some(Some(_)))
+    }
+
+    /// Adds about `bytes_max` of them to `rows`. Returns false if one was removed before it was sent, and is not in `removed`.
     pub fn add_pieces(
         &mut self,
         group: GroupId,
-        store: &dyn StateFiles,
+        (store, mut removed): (&dyn StateFiles, Option<&mut RemovedFiles>),
         rows: &mut Rows,
         mut bytes_max: u64,
     ) -> Result<bool, StorageError> {
@@ -59,10 +84,17 @@ impl FileSender {
         while bytes_max > 0
             && let Some((file, target)) = self.targets.pop_first()
         {
-            let end = store.end(group, file)?.and(target);
+            let kept = removed.as_ref().and_then(|it| it.get(file));
+            let end = if kept.is_some() { target } else { store.end(group, file)?.and(target) };
             has_all &= end == target;
-            if !self.send((group, file), end, store, (rows, &mut bytes_max))? {
-                self.targets.insert(file, end);
+            let source = Source { group, file, store, kept };
+            let is_sent = self.send(&source, end, rows, &mut bytes_max);
+            let mut forget = || removed.as_mut().is_some_and(|it| it.forget(file));
+            match is_sent {
+                Ok(true) => _ = forget(),
+                // The damage of a removed file is not the state's. It counts as gone.
+                Err(error) if !forget() => return Err(error),
+                Ok(false) | Err(_) => _ = self.targets.insert(file, end),
             }
         }
         Ok(has_all)
@@ -71,13 +103,15 @@ impl FileSender {
     /// Adds the next piece up to `end`, or the file's removal. Returns whether the receiver has the file then.
     fn send(
         &mut self,
-        (group, file): (GroupId, u64),
+        source: &Source,
         end: Option<FileEnd>,
-        store: &dyn StateFiles,
-        (rows, bytes_left): (&mut Rows, &mut u64),
+        rows: &mut Rows,
+        bytes_left: &mut u64,
     ) -> Result<bool, StorageError> {
-        let (sent, is_unchecked) = (self.sent.remove(&file), self.unchecked.remove(&file));
+        let Source { group, file, .. } = *source;
+        let (sent, is_unchecked) = (self.sent.get(&file).copied(), self.unchecked.remove(&file));
         let Some(end) = end else {
+            self.sent.remove(&file);
             rows.extend(sent.map(|_| (Bytes::copy_from_slice(&files::end_key(file)), None)));
             return Ok(true);
         };
@@ -85,11 +119,13 @@ impl FileSender {
             sent.filter(|sent| sent.stored <= end.stored).unwrap_or_else(|| FileEnd::empty(file));
         let range =
             from.stored..end.stored.min((from.stored + *bytes_left).next_multiple_of(BLOCK_BYTES));
-        let mut piece =
-            if range.is_empty() { Vec::new() } else { store.stored(group, file, range.clone())? };
+        let mut piece = if range.is_empty() { Vec::new() } else { source.stored(range)? };
         let reached = match from.towards(files::mask(group, file), end, &mut piece) {
             Ok(reached) => reached,
-            Err(_) if is_unchecked => return Ok(false),
+            Err(_) if is_unchecked => {
+                self.sent.remove(&file);
+                return Ok(false);
+            }
             Err(block) => return Err(StorageError::BadBlock { group, file, block }),
         };
         self.sent.insert(file, reached);

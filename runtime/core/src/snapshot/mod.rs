@@ -17,5 +17,6 @@ pub mod assembly;
 pub mod files;
 mod key_set;
 pub mod pace;
+mod removed_files;
 pub mod sender;
 pub mod window;

@@ -4,8 +4,8 @@
 //! first pass: all that stays unchanged ─→ next pass: what has changed during the one before ─→ …
 //! ```
 //!
-//! A pass may be *pinned* to one entry. It then sends files up to their ends at that entry, and keeps the old value of each unread
-//! row that a flush overwrites. So it ends, and is exact, however fast the group writes.
+//! A pass may be *pinned* to one entry. It then sends files up to their ends at that entry. It keeps the old value of each unread
+//! row that a flush overwrites, and each unsent file that one removes. So it ends, and is exact, however fast the group writes.
 //!
 //! Promise: when a pass ends with a cut, all chunks so far hold every row as it was at that entry, provided that each flush in
 //! between was reported.
@@ -16,6 +16,7 @@ use bytes::Bytes;
 
 use super::files::FileSender;
 use super::key_set::KeySet;
+use super::removed_files::RemovedFiles;
 use crate::ids::{GroupId, LogIndex, Term};
 use crate::mutation::Mutation;
 use crate::ports::files::{FileEnd, FileEnds, file_of, piece_of};
@@ -69,10 +70,12 @@ pub struct SnapshotSender {
 /// The entry that a pass shows.
 #[derive(Debug)]
 struct Pin {
+    group: GroupId,
     entry: (LogIndex, Term),
     /// The unread rows that differ from the durable ones.
     rows: BTreeMap<Bytes, Option<Bytes>>,
     bytes: usize,
+    removed: RemovedFiles,
 }
 
 impl Default for SnapshotSender {
@@ -101,18 +104,16 @@ impl SnapshotSender {
         Self { files: FileSender::to(received), ..Self::default() }
     }
 
-    /// A flush is about to overwrite `keys`. Without this call, a pass that needs one of them loses its pin.
-    pub fn before_flush<'a>(
-        &mut self,
-        group: GroupId,
-        keys: impl Iterator<Item = &'a (impl AsRef<[u8]> + 'a)>,
-        store: &dyn StateSnapshots,
-    ) {
-        for key in keys.map(AsRef::as_ref) {
+    /// This flush is next. Without this call, a pass that needs what it overwrites or removes loses its pin.
+    pub fn before_flush(&mut self, flush: &StateFlush, store: &dyn StateSnapshots) {
+        if let Some((pin, files)) = self.pin.as_mut().zip(store.files()) {
+            pin.removed.before_flush(flush, |file| self.files.needs(file), files);
+        }
+        for key in flush.writes.keys() {
             if self.needs_old_value(key) {
-                match store.value_of(group, key) {
+                match store.value_of(flush.group, key) {
                     Ok(value) => self.keep(key, value),
-                    Err(_) => self.pin = None,
+                    Err(_) => self.lose_pin("a row cannot be read"),
                 }
             }
         }
@@ -120,14 +121,21 @@ impl SnapshotSender {
 
     /// A flush has made new values of `keys` durable.
     pub fn flushed<'a>(&mut self, keys: impl Iterator<Item = &'a (impl AsRef<[u8]> + 'a)>) {
+        self.pin.iter_mut().for_each(|pin| pin.removed.flushed());
         for key in keys.map(AsRef::as_ref).filter(|key| piece_of(key).is_none()) {
             if self.needs_old_value(key) {
-                self.pin = None;
+                self.lose_pin("an unread row was overwritten");
             }
             self.changed.insert(key);
         }
         while self.changed.single.len() > self.limits.changed_keys {
             self.changed.coarsen();
+        }
+    }
+
+    fn lose_pin(&mut self, why: &str) {
+        if let Some(Pin { group, .. }) = self.pin.take() {
+            tracing::info!(%group, why, "a snapshot or backup needs another pass");
         }
     }
 
@@ -148,13 +156,14 @@ impl SnapshotSender {
 
     /// About what [`Self::free_memory`] can free.
     pub fn memory_bytes(&self) -> usize {
-        self.changed.single.len() * ROW_BYTES + self.pin.as_ref().map_or(0, |pin| pin.bytes)
+        let pinned = self.pin.as_ref().map_or(0, |pin| pin.bytes + pin.removed.memory_bytes());
+        self.changed.single.len() * ROW_BYTES + pinned
     }
 
     /// Frees some of its memory. More rows are read again then, or the pass loses its pin.
     pub fn free_memory(&mut self) {
         match self.changed.single.is_empty() {
-            true => self.pin = None,
+            true => self.lose_pin("its old rows take too much memory"),
             false => self.changed.coarsen(),
         }
     }
@@ -176,9 +185,11 @@ impl SnapshotSender {
         let mut ends = ends.transpose()?.unwrap_or_default();
         self.unread.merge(std::mem::take(&mut self.changed));
         self.pin = unflushed.map(|it| Pin {
+            group,
             entry: (it.applied, it.applied_term),
             rows: BTreeMap::new(),
             bytes: 0,
+            removed: RemovedFiles::new(it),
         });
         let writes = unflushed.into_iter().flat_map(|it| it.writes.iter());
         for (key, value) in writes.filter(|(key, _)| piece_of(key).is_none()) {
@@ -212,8 +223,9 @@ impl SnapshotSender {
         let mut chunk = Chunk::default();
         if let Some(files) = store.files() {
             let bytes_max = self.limits.chunk_bytes as u64;
-            if !self.files.add_pieces(group, files, &mut chunk.rows, bytes_max)? {
-                self.pin = None;
+            let removed = self.pin.as_mut().map(|pin| &mut pin.removed);
+            if !self.files.add_pieces(group, (files, removed), &mut chunk.rows, bytes_max)? {
+                self.lose_pin("an unsent file was removed");
             }
         }
         match self.unread.after.clone() {

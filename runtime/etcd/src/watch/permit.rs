@@ -28,7 +28,7 @@ impl AuthChanges {
     /// Call this before handing out the events that were read with `revision`.
     pub fn note(&self, revision: u64) {
         if self.revision.load(SeqCst) != revision {
-            // In this order, so that whoever finds the revision also finds the count.
+            // The count rises first, so a thread that sees the new revision sees it too.
             self.count.fetch_add(1, SeqCst);
             self.revision.store(revision, SeqCst);
         }

@@ -90,9 +90,7 @@ impl Replica {
     /// Returns false if the store has failed.
     fn flush(&mut self, is_in_parts: bool) -> bool {
         let Some(flush) = self.executor.state().freeze() else { return true };
-        self.sender
-            .iter_mut()
-            .for_each(|it| it.before_flush(GROUP, flush.writes.keys(), &self.store));
+        self.sender.iter_mut().for_each(|it| it.before_flush(&flush, &self.store));
         loop {
             let step = match is_in_parts {
                 true => self.store.flush_part(&flush),
@@ -327,6 +325,58 @@ fn a_snapshot_ends_although_the_group_appends_faster() {
         leader.sender.as_mut().unwrap().next(GROUP, &leader.store).unwrap().1
     });
     assert!(cut.is_some_and(|(index, _)| index.get() < 20), "{cut:?}");
+}
+
+/// Pins a pass to the last entry of `log`, and then removes the files 1 to 3, as Kafka's compaction would.
+fn pin_and_remove(log: &mut Log, leader: &mut Replica, follower: &Replica, is_flushed_first: bool) {
+    (1..=2).for_each(|file| log.push(APPEND, file, &data(file, 1_500_000)));
+    leader.apply(log);
+    assert!(leader.flush(false));
+    // The first file is durable, the second in part, and the third not at all.
+    (2..=3).for_each(|file| log.push(APPEND, file, &data(file + 2, 1_200_000)));
+    leader.apply(log);
+    leader.begin_snapshot(follower);
+    let (_, unflushed) = leader.executor.state().unflushed().expect("it has a buffer");
+    let sender = leader.sender.as_mut().expect("it was begun");
+    sender.begin_pass(GROUP, Some(&unflushed), &leader.store).expect("nothing is damaged");
+    assert!(!is_flushed_first || leader.flush(false));
+    (1..=3).for_each(|file| log.push(REMOVE, file, b""));
+    leader.apply(log);
+    assert!(leader.flush(false));
+    assert_eq!(leader.store.file_bytes(), 0);
+}
+
+#[test]
+fn a_pinned_pass_sends_the_files_that_are_removed_meanwhile() {
+    for is_flushed_first in [false, true] {
+        let (mut log, mut leader, mut follower) = pair();
+        leader.disks.state.set_cluster_version(WITH_DIGESTS);
+        pin_and_remove(&mut log, &mut leader, &follower, is_flushed_first);
+        while leader.sender.is_some() {
+            leader.send_chunk(&mut follower);
+        }
+        assert_eq!(follower.executor.applied().get(), 4);
+        follower.check(&log);
+    }
+}
+
+#[test]
+fn damage_in_a_removed_file_costs_only_another_pass() {
+    let (mut log, mut leader, mut follower) = pair();
+    log.push(APPEND, 0, &data(0, 10));
+    log.push(APPEND, 1, &data(1, 1_500_000));
+    leader.apply(&log);
+    assert!(leader.flush(false));
+    let folder = Folder { group: GROUP, is_second: false };
+    leader.disks.state.files().overwrite(folder, 1, 1_400_000, b"damage").unwrap();
+    log.push(REMOVE, 0, b"");
+    pin_and_remove(&mut log, &mut leader, &follower, true);
+    while leader.sender.is_some() {
+        leader.send_chunk(&mut follower);
+    }
+    assert_eq!(follower.executor.applied(), leader.executor.applied());
+    follower.check(&log);
+    follower.check_tidy();
 }
 
 /// Gives a group a file 0 of four blocks, and returns that as it is on the disk.

@@ -100,7 +100,7 @@ impl Store {
     }
 
     fn flush(&self, flush: &StateFlush, sender: &mut SnapshotSender) {
-        sender.before_flush(GROUP, flush.writes.keys(), self);
+        sender.before_flush(flush, self);
         let mut rows = self.rows.borrow_mut();
         for (key, value) in flush.writes.iter() {
             rows.remove(&key[..]);

@@ -136,6 +136,9 @@ impl Simulated for Transactions {
         let taken = Box::pin(api.backup(folder.path(), options)).await;
         let taken = taken.unwrap_or_else(|error| panic!("{error}\n{}", world.describe()));
         if let Some(missing) = taken.manifest.missing.first() {
+            // Some seeds have less memory than one write buffer takes.
+            let has_memory = world.cluster.options.settings.memory_bytes == usize::MAX;
+            assert!(!has_memory, "the backup lacks {}: {}", missing.title, missing.why);
             return world.note("backup incomplete", || missing.why.clone());
         }
         let is_of_one_moment = taken.manifest.groups.iter().all(|it| it.is_at_moment);
