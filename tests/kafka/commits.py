@@ -18,8 +18,8 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import script
-from bench import KAFKA_JVM, KAFKA_PACED_WARM_UP_S, KAFKA_SETTINGS
-from cluster import Cluster, wait_for
+from bench import KAFKA_JVM, KAFKA_SETTINGS
+from cluster import Cluster, require, wait_for
 from ports import free_ports
 from rates import REPLICAS, System, run, wait_until_idle
 from raw_client import Client
@@ -28,6 +28,8 @@ from tools import HERE, KafkaBrokers, kafka_version
 
 SYSTEMS = ["polyraft", "kafka-sync", "kafka"]
 COLUMNS = ["commits/s", "p50 ms", "p99 ms", "CPU µs/commit"]
+WARM_UP_TURN_S = 15
+WARM_UP_TURNS_MAX = 40
 
 
 def start(name: str, options: argparse.Namespace, folder: Path, stack: ExitStack) -> System:
@@ -51,14 +53,25 @@ def take_turn(folder: Path, system: System, partitions: int, producers: int, sec
     return [commits / done.seconds, done.p50_ms, done.p99_ms, 1e6 * done.cpu_seconds / commits]
 
 
+def warm_up(folder: Path, system: System, partitions: int) -> None:
+    """Commits until the last three turns gain less than 5 % on the three before. Many producers make the JVM compile soonest."""
+    rates: list[float] = []
+    while len(rates) < 6 or sum(rates[-3:]) > 1.05 * sum(rates[-6:-3]):
+        require(len(rates) < WARM_UP_TURNS_MAX, f"the rate of {system.name} still rises: {rates}")
+        take_turn(folder, system, partitions, 16, WARM_UP_TURN_S / 3)
+        rates.append(take_turn(folder, system, 1, 64, WARM_UP_TURN_S)[0])
+    say(f"{system.name} is warm; commits/s of 64 producers: {', '.join(f'{rate:.0f}' for rate in rates)}")
+
+
 def measure(options: argparse.Namespace, folder: Path) -> None:
     subprocess.run(["go", "build", "-C", HERE / "go", "-o", f"{folder}/", "./load"], check=True)
     with ExitStack() as stack:
         systems = [start(name, options, folder, stack) for name in options.only]
         for system in systems:
             Client(system.bootstrap).create_topic("commits", max(options.partitions))
-            is_compiled = system.name == "polyraft" or options.small
-            take_turn(folder, system, max(options.partitions), 4, options.seconds if is_compiled else KAFKA_PACED_WARM_UP_S)
+            take_turn(folder, system, max(options.partitions), 4, options.seconds)
+            if system.name != "polyraft" and not options.small:
+                warm_up(folder, system, max(options.partitions))
         say(f"\n| partitions | producers | system | {' | '.join(COLUMNS)} | each round's commits/s |\n{'|---' * 8}|")
         for load in itertools.product(options.partitions, options.producers):
             rounds = [[take_turn(folder, it, *load, options.seconds) for it in systems] for _ in range(options.rounds)]

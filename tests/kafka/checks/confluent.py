@@ -28,8 +28,8 @@ SILENT.disabled = True
 
 
 def check(rig: Rig) -> str:
-    steps = [codecs_and_acks, idempotence, offsets_by_time, commits, eager, cooperative, static_members]
-    steps += [topic_admin, group_admin, follower, compaction, refusals]
+    steps = [codecs_and_acks, idempotence, offsets_by_time, commits, moved_coordinator, eager, cooperative]
+    steps += [static_members, topic_admin, group_admin, follower, compaction, refusals]
     return f"confluent-kafka {confluent_kafka.__version__}: {rig.run_steps(rig.brokers(), steps)}"
 
 
@@ -144,6 +144,22 @@ def commits(brokers: Brokers) -> None:
         equal((committed.offset, committed.metadata), (12, "note"))
         reader.subscribe([topic])
         equal(texts(receive(reader, 18)), lines[12:])
+
+
+def moved_coordinator(brokers: Brokers) -> None:
+    """A consumer asks a former coordinator where to begin. librdkafka repeats that request only after some errors."""
+    if brokers.cluster is None:
+        return
+    topic, group = create(brokers), unique("group")
+    produce(brokers, topic, ["only"])
+    for level in "read_committed", "read_uncommitted":
+        with consumer(brokers, group, {"isolation.level": level}) as reader:
+            reader.committed([TopicPartition(topic, 0)], WAIT_S)
+            for number, partition in enumerate(brokers.cluster.describe("__consumer_offsets")["partitions"]):
+                other = next(voter for voter in partition["voters"] if voter != partition["leader"])
+                brokers.cluster.cli("topic", "move-leader", "__consumer_offsets", "--partition", number, "--to", other)
+            reader.assign([TopicPartition(topic, 0)])
+            equal(texts(receive(reader, 1)), ["only"])
 
 
 class Member:

@@ -38,8 +38,13 @@ class Brokers:
     bootstrap: str
     ids: list[int]
     folder: Path
-    # False for a real Kafka, which refuses less.
-    is_polyraft: bool
+    # None for a real Kafka.
+    cluster: Cluster | None
+
+    @property
+    def is_polyraft(self) -> bool:
+        """A real Kafka refuses less."""
+        return self.cluster is not None
 
 
 class Rig(contextlib.ExitStack):
@@ -59,8 +64,9 @@ class Rig(contextlib.ExitStack):
             ids = list(range(1, self.options.kafka + 1))
             selector = "org.apache.kafka.common.replica.RackAwareReplicaSelector"
             kafka = self.kafka(len(ids), {"replica.selector.class": selector})
-            return Brokers(kafka.bootstrap, ids, self.folder, is_polyraft=False)
-        return Brokers(self.polyraft(3).bootstrap, [1, 2, 3], self.folder, is_polyraft=True)
+            return Brokers(kafka.bootstrap, ids, self.folder, None)
+        cluster = self.polyraft(3)
+        return Brokers(cluster.bootstrap, [1, 2, 3], self.folder, cluster)
 
     def polyraft(self, nodes: int, profile: str = "dev", **kafka: object) -> Cluster:
         """Starts a cluster with these keys of [server.kafka]. The election timeout of `dev` outlasts a busy machine's stalls."""
