@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""The cost of backups: how long writers of many partitions wait, and how much is copied after few new records."""
+"""The cost of backups: how long writers wait, whether compaction costs them their moment, and how much is copied after few new records."""
 
 from __future__ import annotations
 
@@ -16,6 +16,8 @@ from cluster import Cluster, require
 from script import MIB, flags, run, say
 
 RECORDS_PER_SECOND = 1_000
+KEYS = 5_000
+PARTS = ["pause", "compaction", "increment"]
 
 
 def trickle(cluster: Cluster, partitions: int, stop: threading.Event) -> list[tuple[float, float]]:
@@ -31,7 +33,7 @@ def trickle(cluster: Cluster, partitions: int, stop: threading.Event) -> list[tu
             errors.extend([error] if error else [])
             waits.append((time.monotonic(), time.monotonic() - since))
 
-        producer.produce("t", bytes(200), partition=sent % partitions, on_delivery=note)
+        producer.produce("t", bytes(200), str(sent % KEYS), partition=sent % partitions, on_delivery=note)
         sent += 1
         producer.poll(0)
         time.sleep(max(0.0, began + sent / RECORDS_PER_SECOND - time.monotonic()))
@@ -56,6 +58,26 @@ def check_pause(cluster: Cluster, partitions: int) -> None:
     say(said.strip())
     say(f"{partitions} partitions: the longest wait was {before:.3f} s before the backup, and {during:.3f} s during it")
     require("one moment" not in said and during < 1, "it is not of one moment, or a writer has waited for a second")
+    cluster.cli("topic", "delete", "t", "--yes")
+
+
+def check_compaction(cluster: Cluster, backups: int) -> None:
+    """Segments are removed between a backup's moment and their copy."""
+    settings = ["--set", "cleanup.policy=compact", "--set", "max.compaction.lag.ms=1000"]
+    cluster.cli("topic", "create", "t", "--kind", "kafka", "--partitions", 32, *settings)
+    cluster.wait_healthy()
+    stop = threading.Event()
+    with ThreadPoolExecutor(1) as pool:
+        writer = pool.submit(trickle, cluster, 32, stop)
+        try:
+            time.sleep(10)
+            for number in range(backups):
+                said = cluster.cli("cluster", "backup", cluster.folder / f"compacted-{number}")
+                require("one moment" not in said, said)
+        finally:
+            stop.set()
+    writer.result()
+    say(f"{backups} backups of partitions that are compacted every second are each of one moment")
     cluster.cli("topic", "delete", "t", "--yes")
 
 
@@ -86,13 +108,15 @@ def check_increment(cluster: Cluster, mebibytes: int) -> None:
 def check(options: argparse.Namespace, scratch: Path) -> None:
     use_python_clients()
     with Cluster(options.binary, scratch, base_port=options.base_port) as cluster:
-        if options.part != "increment":
+        if "pause" not in options.without:
             check_pause(cluster, 100 if options.small else 1_000)
-        if options.part != "pause":
+        if "compaction" not in options.without:
+            check_compaction(cluster, 5 if options.small else 20)
+        if "increment" not in options.without:
             check_increment(cluster, 200 if options.small else 5 << 10)
 
 
 if __name__ == "__main__":
     parser = flags(__doc__)
-    parser.add_argument("part", nargs="?", choices=["pause", "increment"], help="only this check")
+    parser.add_argument("--without", nargs="+", choices=PARTS, default=[], help="leave these checks out")
     run(parser.parse_args(), check)
