@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use polyraft_core::cluster::registry::REGISTRY_GROUP;
 use polyraft_core::ids::GroupId;
+use polyraft_core::log_tally::LogTally;
 use polyraft_core::mutation::Mutation;
 use polyraft_core::ports::files::FileEnds;
 use polyraft_core::ports::{Chunk, Jump, StateFlush, StateSnapshots, StorageError};
@@ -42,6 +43,7 @@ pub(crate) struct SnapshotSessions {
     taken: BTreeMap<GroupId, (u64, Moment)>,
     /// Groups whose snapshot was given up, and when: the next one goes on with its files.
     paused: BTreeMap<GroupId, Moment>,
+    lost_pins: LogTally,
 }
 
 impl SnapshotSessions {
@@ -129,6 +131,11 @@ impl SnapshotSessions {
             }),
             false => given.sender.next(group, store),
         };
+        if let Some(why) = given.sender.take_lost_pin()
+            && let Some(since_last_line) = self.lost_pins.add(now)
+        {
+            tracing::warn!(%group, why, since_last_line, "a snapshot or backup needs another pass");
+        }
         if !read.as_ref().is_ok_and(|(_, cut)| cut.is_none() || given.is_of_backup) {
             self.given.remove(&snapshot);
         }

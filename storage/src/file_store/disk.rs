@@ -1,6 +1,6 @@
 //! State files on a file system: `files/GROUP-SIDE/ID`.
 //!
-//! Only a few removed files keep a descriptor between two calls, and a write has few at a time.
+//! Only removed files keep a descriptor between two calls, and a write has few at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -15,14 +15,15 @@ use std::time::Duration;
 use polyraft_core::ids::GroupId;
 use polyraft_core::ports::files::OpenFile;
 use rustix::io::Errno;
+use rustix::process::{Resource, getrlimit};
 
 use super::{FileStore, FileWrite, Folder};
 use crate::platform;
 
 /// Files that are written before the first of them is synced. They share a commit of the file system's journal.
 const OPEN_MAX: usize = 32;
-/// Files that are kept open for snapshots and backups.
-const KEPT_MAX: usize = 64;
+/// Files that are kept open for snapshots and backups take one in this many of the descriptors that the process may have.
+const KEPT_SHARE: u64 = 16;
 /// Tries to open a file while the process has no descriptor left, and the pause after each.
 const OPEN_TRIES: usize = 100;
 const OPEN_PAUSE: Duration = Duration::from_millis(50);
@@ -39,6 +40,7 @@ pub struct DiskFiles {
     bytes: AtomicI64,
     /// Each [`KeptFile`] has a clone.
     kept: Arc<()>,
+    kept_max: u64,
 }
 
 #[derive(Debug)]
@@ -80,7 +82,8 @@ impl DiskFiles {
     /// The same for an inspection, which shortens and deletes nothing.
     pub(crate) fn read_only(root: &Path) -> Self {
         let root = std::path::absolute(root).unwrap_or_else(|_| root.into());
-        Self { root, is_read_only: true, bytes: AtomicI64::new(0), kept: Arc::default() }
+        let kept_max = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / KEPT_SHARE;
+        Self { root, is_read_only: true, bytes: AtomicI64::new(0), kept: Arc::default(), kept_max }
     }
 
     fn folder(&self, Folder { group, is_second }: Folder) -> PathBuf {
@@ -252,8 +255,8 @@ impl FileStore for DiskFiles {
     }
 
     fn keep_open(&self, folder: Folder, file: u64) -> io::Result<Box<dyn OpenFile>> {
-        if Arc::strong_count(&self.kept) > KEPT_MAX {
-            return Err(io::Error::other(format!("{KEPT_MAX} removed files are open already")));
+        if Arc::strong_count(&self.kept) as u64 > self.kept_max {
+            return Err(Errno::MFILE.into());
         }
         let file = File::open(self.path(folder, file))?;
         Ok(Box::new(KeptFile { file, _counted: self.kept.clone() }))
@@ -384,10 +387,10 @@ mod tests {
     #[test]
     fn a_few_files_stay_readable_after_their_removal() {
         let dir = tempfile::tempdir().unwrap();
-        let files = DiskFiles::open(dir.path()).unwrap();
+        let files = DiskFiles { kept_max: 2, ..DiskFiles::open(dir.path()).unwrap() };
         let folder = Folder { group: GroupId::new(1), is_second: false };
         files.overwrite(folder, 7, 0, b"abc").unwrap();
-        let mut kept = Vec::from_iter((0..KEPT_MAX).map(|_| files.keep_open(folder, 7).unwrap()));
+        let mut kept = Vec::from_iter((0..2).map(|_| files.keep_open(folder, 7).unwrap()));
         assert!(files.keep_open(folder, 7).is_err());
         kept.pop();
         assert!(files.keep_open(folder, 7).is_ok());

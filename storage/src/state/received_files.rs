@@ -138,11 +138,7 @@ impl<T: TableStore> StateFiles for TableStateStore<T> {
     }
 
     fn keep_open(&self, group: GroupId, file: u64) -> Option<Box<dyn files::OpenFile>> {
-        let kept = self.files.keep_open(folder(group, self.placement(group).ok()?.side), file);
-        kept.inspect_err(|error| {
-            tracing::warn!(%group, file, %error, "a removed file cannot be kept open for a snapshot or backup");
-        })
-        .ok()
+        self.files.keep_open(folder(group, self.placement(group).ok()?.side), file).ok()
     }
 
     fn report_plain(&self, group: GroupId, block: files::Block) -> Result<bool, StorageError> {

@@ -59,6 +59,7 @@ pub struct SnapshotSender {
     changed: KeySet,
     files: FileSender,
     pin: Option<Pin>,
+    lost_pin: Option<&'static str>,
     is_in_pass: bool,
     passes: u32,
     /// The amounts that this pass and the one before have read.
@@ -70,7 +71,6 @@ pub struct SnapshotSender {
 /// The entry that a pass shows.
 #[derive(Debug)]
 struct Pin {
-    group: GroupId,
     entry: (LogIndex, Term),
     /// The unread rows that differ from the durable ones.
     rows: BTreeMap<Bytes, Option<Bytes>>,
@@ -91,6 +91,7 @@ impl SnapshotSender {
             changed: KeySet::default(),
             files: FileSender::default(),
             pin: None,
+            lost_pin: None,
             is_in_pass: false,
             passes: 0,
             pass_bytes: 0,
@@ -133,10 +134,15 @@ impl SnapshotSender {
         }
     }
 
-    fn lose_pin(&mut self, why: &str) {
-        if let Some(Pin { group, .. }) = self.pin.take() {
-            tracing::info!(%group, why, "a snapshot or backup needs another pass");
+    fn lose_pin(&mut self, why: &'static str) {
+        if self.pin.take().is_some() {
+            self.lost_pin = Some(why);
         }
+    }
+
+    /// Why a pass has lost its pin since the last call, if one has.
+    pub fn take_lost_pin(&mut self) -> Option<&'static str> {
+        self.lost_pin.take()
     }
 
     fn needs_old_value(&self, key: &[u8]) -> bool {
@@ -163,7 +169,7 @@ impl SnapshotSender {
     /// Frees some of its memory. More rows are read again then, or the pass loses its pin.
     pub fn free_memory(&mut self) {
         match self.changed.single.is_empty() {
-            true => self.lose_pin("its old rows take too much memory"),
+            true => self.lose_pin("the rows that have changed meanwhile take too much memory"),
             false => self.changed.coarsen(),
         }
     }
@@ -185,7 +191,6 @@ impl SnapshotSender {
         let mut ends = ends.transpose()?.unwrap_or_default();
         self.unread.merge(std::mem::take(&mut self.changed));
         self.pin = unflushed.map(|it| Pin {
-            group,
             entry: (it.applied, it.applied_term),
             rows: BTreeMap::new(),
             bytes: 0,
@@ -225,7 +230,7 @@ impl SnapshotSender {
             let bytes_max = self.limits.chunk_bytes as u64;
             let removed = self.pin.as_mut().map(|pin| &mut pin.removed);
             if !self.files.add_pieces(group, (files, removed), &mut chunk.rows, bytes_max)? {
-                self.lose_pin("an unsent file was removed");
+                self.lose_pin("a removed file could not be kept open or read; is the limit of open files low?");
             }
         }
         match self.unread.after.clone() {

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | 3/4 | connections of clients |
 //! | 1/16 | connections to the admin interface |
+//! | 1/16 | removed state files that a backup or a snapshot still needs |
 //! | the rest | stores, certificates, links to other nodes |
 //!
 //! Promise: however many clients connect, probes are answered and files can be opened. The clients of one port cannot

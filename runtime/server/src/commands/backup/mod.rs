@@ -238,7 +238,7 @@ fn conclude(backup: &Backup) -> Result<(), CommandError> {
         let apart = manifest.groups.iter().filter(|it| !it.is_at_moment);
         let names = lines(apart.map(|it| format!("{:?}", it.title)));
         print(&format!(
-            "warning: this backup is not of one moment. Each of these is saved as of its own:{names}\n"
+            "warning: this backup is not of one moment; the nodes' logs may say why. These are each saved at another time:{names}\n"
         ))?;
     }
     backup.notes.iter().try_for_each(|note| print(&format!("{note}\n")))?;
