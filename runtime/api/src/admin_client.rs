@@ -74,6 +74,11 @@ pub enum AdminError {
 }
 
 impl AdminError {
+    /// Whether the node has no such route, as one of an older release may not.
+    pub fn is_not_found(&self) -> bool {
+        self.code() == Some("404")
+    }
+
     /// Whether the node says that the same may succeed in a moment.
     pub fn is_passing(&self) -> bool {
         self.code() == Some("503")

@@ -24,6 +24,8 @@ async fn slips_with_topics_and_restores_are_refused_or_named() {
     cluster.fails(1, &format!("{restore} --as t2"), "only under its own name");
     cluster.succeeds(1, &format!("{restore} --replace --yes"), "retention waits");
     cluster.fails(1, "topic delete __kafka_cluster --yes", "--accept-data-loss");
+    cluster.fails(1, "topic delete __kafka_cluster --dry-run", "--accept-data-loss");
+    cluster.succeeds(1, "topic delete __kafka_cluster --dry-run --accept-data-loss", "would be");
 }
 
 /// Goal: no topic loses its endless retention with the cluster's default that gave it, whichever cluster a backup meets.

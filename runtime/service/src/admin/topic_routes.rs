@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `GET /topics?after=NAME` | read | a [`TopicList`] |
 //! | `GET /topics/NAME?from=0&limit=10&lag=true` | read | a [`TopicView`] |
+//! | `GET /topics/NAME/removal-check?accept_data_loss=true` | read | `{}`, or 409 if a removal would be refused |
 //! | `POST /topics/NAME/changes` | operate | a [`TopicChange`]; with strict roles, settings and metadata need destroy |
 //! | `POST /topics/NAME/removals` | destroy | `{}`, or `{"epoch":7}` |
 //!
@@ -32,7 +33,10 @@ const LAG_ROWS_MAX: usize = 100;
 const ATTEMPTS_MAX: u32 = 16;
 
 pub(crate) fn routes(node: Node, kinds: Kinds, access: &Access) -> Router {
-    let read = Router::new().route("/topics", get(list)).route("/topics/{name}", get(describe));
+    let read = Router::new()
+        .route("/topics", get(list))
+        .route("/topics/{name}", get(describe))
+        .route("/topics/{name}/removal-check", get(check_removal));
     let change = Router::new().route("/topics/{name}/changes", post(change));
     let remove = Router::new().route("/topics/{name}/removals", post(remove));
     access
@@ -63,6 +67,12 @@ struct DescribeQuery {
 struct Removal {
     epoch: Option<u64>,
     #[serde(default)]
+    accept_data_loss: bool,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct RemovalQuery {
     accept_data_loss: bool,
 }
 
@@ -198,11 +208,26 @@ async fn remove(
     let Some(topic) = registry.topic(&name) else {
         return Ok(format!("there is no topic {name:?}: nothing to delete\n"));
     };
-    let is_forced = accept_data_loss && name.starts_with("__");
-    let action = if is_forced { TopicAction::ForceDelete } else { TopicAction::Delete };
-    kinds.check(topic.kind(), &registry, action).map_err(conflict)?;
+    kinds.check(topic.kind(), &registry, deletion(&name, accept_data_loss)).map_err(conflict)?;
     changed(&node, "", node.delete_topic(topic.id(), epoch.unwrap_or(topic.epoch())).await).await?;
     Ok(format!("topic {name:?} is deleted\n"))
+}
+
+async fn check_removal(
+    State(node): State<Node>,
+    Extension(kinds): Extension<Kinds>,
+    Path(name): Path<String>,
+    Query(RemovalQuery { accept_data_loss }): Query<RemovalQuery>,
+) -> Result<Json<serde_json::Value>, Answer> {
+    let registry = current(&node).await?;
+    let kind = find(&registry, &name, None)?.kind();
+    kinds.check(kind, &registry, deletion(&name, accept_data_loss)).map_err(conflict)?;
+    Ok(Json(serde_json::json!({})))
+}
+
+fn deletion(name: &str, accept_data_loss: bool) -> TopicAction<'static> {
+    let is_forced = accept_data_loss && name.starts_with("__");
+    if is_forced { TopicAction::ForceDelete } else { TopicAction::Delete }
 }
 
 fn find<'a>(registry: &'a Registry, name: &str, epoch: Option<u64>) -> Result<&'a Topic, Answer> {

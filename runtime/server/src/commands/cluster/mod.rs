@@ -80,9 +80,10 @@ enum ClusterCommand {
     /// `polyraft status` shows the three numbers in the reason of the fault. Every replica rejects the command, and
     /// resumes. It is refused if no replica has stopped at the command, if one has applied it, or if one does not answer.
     Skip(SkipArgs),
-    /// Save keyspaces and topics of the running cluster as plain files. Needs the role operate.
+    /// Save keyspaces and topics of the running cluster as plain files. Needs the role operate; with strict roles destroy, or the
+    /// token for backups.
     ///
-    /// Each group is saved with every write that was acknowledged before the time that is printed. Groups that have not changed are
+    /// All groups are saved as of one moment, which is printed; the command names any that has missed it. Groups that have not changed are
     /// linked from the backup before, and an interrupted backup is continued. Works without a quorum, and then says so.
     /// Exits with 1 if a group could not be saved; the others are.
     Backup(backup::TakeArgs),

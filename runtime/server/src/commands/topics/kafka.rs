@@ -37,7 +37,7 @@ enum UserCommand {
     Remove(Target),
     /// Show the users and their grants.
     List(AdminArgs),
-    /// Give a user a right on the topics or consumer groups whose names begin with a prefix.
+    /// Give a user a right on the topics, consumer groups or transactional ids that begin with a prefix.
     Grant(GrantArgs),
     /// Take back one grant, named exactly as it was given.
     Revoke(GrantArgs),

@@ -4,6 +4,7 @@ use clap::{Args, Subcommand};
 use polyraft_service::cluster::group_state::{Conditions, Counts};
 use polyraft_service::cluster::topic_request::{ConfigChange, Pin, TopicChange};
 use polyraft_service::cluster::topic_view::{TopicSummary, TopicView};
+use serde::de::IgnoredAny;
 use serde_json::json;
 
 use super::tables;
@@ -137,7 +138,7 @@ struct AddArgs {
 
 #[derive(Debug, Args)]
 struct DeleteArgs {
-    /// Delete an internal topic, and with it all of Kafka's users or all committed offsets.
+    /// Delete an internal topic, and with it all of Kafka's users, committed offsets or transactions.
     #[arg(long)]
     accept_data_loss: bool,
     /// Fail unless the topic has this epoch.
@@ -226,6 +227,7 @@ async fn delete(args: DeleteArgs) -> Result<(), CommandError> {
         let why = format!("topic {name:?} has epoch {epoch}, not the expected {expected}");
         return Err(ChangeError::Failed { why }.into());
     }
+    target.check_removal(accept_data_loss).await?;
     let effect = format!("topic {name:?} would be deleted, with the data of {groups} partitions\n");
     if !target.change.goes_on(&confirm, &effect).await? {
         return Ok(());
@@ -242,6 +244,20 @@ async fn delete(args: DeleteArgs) -> Result<(), CommandError> {
 impl Target {
     async fn send(&self, change: TopicChange) -> Result<(), CommandError> {
         self.change.send(&format!("/topics/{}/changes", self.name), &change).await
+    }
+
+    async fn check_removal(&self, accept_data_loss: bool) -> Result<(), CommandError> {
+        let path =
+            format!("/topics/{}/removal-check?accept_data_loss={accept_data_loss}", self.name);
+        match self.change.query(self.change.get::<IgnoredAny>(&path)).await {
+            Err(CommandError::Admin(error)) if error.is_not_found() => {
+                tell(
+                    "warning: the node runs an older version, which checks a deletion only when it is made\n",
+                );
+                Ok(())
+            }
+            checked => checked.map(drop),
+        }
     }
 
     async fn view(&self) -> Result<TopicView, CommandError> {
