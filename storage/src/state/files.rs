@@ -207,16 +207,12 @@ impl<T: TableStore> TableStateStore<T> {
 
     /// Deletes the files whose rows a flush has deleted. What stays is deleted when the group is opened again.
     pub(super) fn unlink_removed(&self, flushes: &[StateFlush]) {
-        let (first, last) = (end_key(0), end_key(u64::MAX));
-        for StateFlush { group, writes, .. } in flushes {
-            let rows = writes.range::<[u8], _>((Included(&first[..]), Included(&last[..])));
-            let removed =
-                rows.filter_map(|(key, row)| files::file_of(key).filter(|_| row.is_none()));
-            let removed = Vec::from_iter(removed);
+        for flush in flushes {
+            let (group, removed) = (flush.group, Vec::from_iter(files::removed_by(flush)));
             if !removed.is_empty() {
-                self.groups.unmasked.remove(*group, |file| removed.binary_search(&file).is_ok());
+                self.groups.unmasked.remove(group, |file| removed.binary_search(&file).is_ok());
             }
-            self.unlink(folder(*group, self.groups.placement(*group).side), &removed);
+            self.unlink(folder(group, self.groups.placement(group).side), &removed);
         }
     }
 

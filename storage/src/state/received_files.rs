@@ -138,7 +138,12 @@ impl<T: TableStore> StateFiles for TableStateStore<T> {
     }
 
     fn keep_open(&self, group: GroupId, file: u64) -> Option<Box<dyn files::OpenFile>> {
-        self.files.keep_open(folder(group, self.placement(group).ok()?.side), file).ok()
+        let kept = self.files.keep_open(folder(group, self.placement(group).ok()?.side), file);
+        // The caller warns if a backup misses its moment for this, and limits how often.
+        kept.inspect_err(
+            |error| tracing::debug!(%group, file, %error, "a removed file is not kept"),
+        )
+        .ok()
     }
 
     fn report_plain(&self, group: GroupId, block: files::Block) -> Result<bool, StorageError> {

@@ -8,6 +8,7 @@
 //! its table. So rollbacks, flushes, transfers and backups need to know nothing of files.
 
 use std::collections::BTreeMap;
+use std::ops::Bound::Included;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -15,7 +16,7 @@ use bytes::Bytes;
 use crate::crc;
 use crate::ids::GroupId;
 use crate::limits::{STATE_FILE_BLOCK_BYTES, STATE_KEY_RESERVED};
-use crate::ports::StorageError;
+use crate::ports::{StateFlush, StorageError};
 
 /// Of a whole block, with its checksum.
 pub const BLOCK_BYTES: u64 = 64 << 10;
@@ -57,6 +58,13 @@ pub fn end_key(file: u64) -> [u8; 10] {
 #[inline]
 pub fn file_of(key: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(key.strip_prefix(&END)?.try_into().ok()?))
+}
+
+/// The files whose rows a flush deletes, ascending.
+pub fn removed_by(flush: &StateFlush) -> impl Iterator<Item = u64> {
+    let (first, last) = (end_key(0), end_key(u64::MAX));
+    let rows = flush.writes.range::<[u8], _>((Included(&first[..]), Included(&last[..])));
+    rows.filter_map(|(key, row)| file_of(key).filter(|_| row.is_none()))
 }
 
 /// The error for a file that is not what was written.

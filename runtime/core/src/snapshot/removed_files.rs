@@ -13,7 +13,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use crate::ports::StateFlush;
-use crate::ports::files::{OpenFile, StateFiles, end_key, file_of, piece_key, piece_of};
+use crate::ports::files::{OpenFile, StateFiles, piece_key, piece_of, removed_by};
 
 /// The removed files of one pass.
 #[derive(Debug)]
@@ -44,9 +44,7 @@ impl RemovedFiles {
         is_needed: impl Fn(u64) -> bool,
         store: &dyn StateFiles,
     ) {
-        let rows = between(flush, &end_key(0), &end_key(u64::MAX));
-        let removed = rows.filter_map(|(key, row)| file_of(key).filter(|_| row.is_none()));
-        for file in removed.filter(|file| is_needed(*file)) {
+        for file in removed_by(flush).filter(|file| is_needed(*file)) {
             // A flush that found the disk full comes a second time.
             self.forget(file);
             let pieces = self.unflushed_pieces(file);
@@ -62,7 +60,8 @@ impl RemovedFiles {
 
     fn unflushed_pieces(&self, file: u64) -> Vec<(u64, Bytes)> {
         let (first, last) = (piece_key(file, 0), piece_key(file, u64::MAX));
-        let rows = self.unflushed.iter().flat_map(|buffer| between(buffer, &first, &last));
+        let keys = (Included(&first[..]), Included(&last[..]));
+        let rows = self.unflushed.iter().flat_map(|buffer| buffer.writes.range::<[u8], _>(keys));
         rows.filter_map(|(key, piece)| Some((piece_of(key)?.1, piece.clone()?))).collect()
     }
 
@@ -106,13 +105,4 @@ impl RemovedFile {
     fn piece_bytes(&self) -> usize {
         self.pieces.iter().map(|(_, piece)| piece.len()).sum()
     }
-}
-
-fn between<'f>(
-    flush: &'f StateFlush,
-    first: &[u8],
-    last: &[u8],
-) -> impl Iterator<Item = (&'f [u8], &'f Option<Bytes>)> + use<'f> {
-    let rows = flush.writes.range::<[u8], _>((Included(first), Included(last)));
-    rows.map(|(key, value)| (&key[..], value))
 }
