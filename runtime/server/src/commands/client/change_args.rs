@@ -42,6 +42,13 @@ pub(crate) struct ConfirmArgs {
     yes: bool,
 }
 
+impl ConfirmArgs {
+    /// Whether this is a dry run, or the operator will be asked.
+    pub(crate) fn shows_effect(&self) -> bool {
+        self.dry_run || is_terminal() && !self.yes
+    }
+}
+
 /// What a change may cost, and its way back.
 #[derive(Debug, Args)]
 pub(crate) struct RiskArgs {
@@ -152,7 +159,7 @@ impl ChangeArgs {
     ) -> Result<bool, CommandError> {
         if confirm.dry_run {
             print(effect)?;
-        } else if is_terminal() && !confirm.yes {
+        } else if confirm.shows_effect() {
             self.confirm(effect).await?;
         }
         Ok(!confirm.dry_run)

@@ -227,7 +227,9 @@ async fn delete(args: DeleteArgs) -> Result<(), CommandError> {
         let why = format!("topic {name:?} has epoch {epoch}, not the expected {expected}");
         return Err(ChangeError::Failed { why }.into());
     }
-    target.check_removal(accept_data_loss).await?;
+    if confirm.shows_effect() {
+        target.check_removal(accept_data_loss).await?;
+    }
     let effect = format!("topic {name:?} would be deleted, with the data of {groups} partitions\n");
     if !target.change.goes_on(&confirm, &effect).await? {
         return Ok(());
