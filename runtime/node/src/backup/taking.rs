@@ -147,6 +147,7 @@ impl<C: Cluster> Taking<C> {
                 self.insist(self.ids(|_| true), PassKind::Changes).await?;
             }
         }
+        let mut stage = "copying up to one moment";
         for hold_ms in HOLDS_MS {
             self.read_catalogue().await?;
             self.insist(self.ids(|it| !it.has_source()), PassKind::Changes).await?;
@@ -161,12 +162,13 @@ impl<C: Cluster> Taking<C> {
                 it.has_source() && self.moment.entries.contains_key(&it.saved().group)
             };
             let pinned = self.ids(|it| is_pinned(it) && !self.is_at_moment(it));
-            self.run.meter.restart("copying up to one moment", pinned.len());
+            self.run.meter.restart(stage, pinned.len());
             self.round(pinned, PassKind::Pinned).await?;
             let late = self.ids(|it| !self.is_at_moment(it));
             if late.is_subset(&self.moment.without_quorum) {
                 break;
             }
+            stage = "some groups have missed the moment; copying up to a new one";
             sleep(HOLD_PAUSE).await;
             // This also finds the groups that their nodes have forgotten.
             self.round(late, PassKind::Changes).await?;
