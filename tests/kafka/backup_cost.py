@@ -8,7 +8,9 @@ import os
 import re
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 
 from tools import use_python_clients
@@ -41,18 +43,26 @@ def trickle(cluster: Cluster, partitions: int, stop: threading.Event) -> list[tu
     return waits
 
 
-def check_pause(cluster: Cluster, partitions: int) -> None:
-    cluster.cli("topic", "create", "t", "--kind", "kafka", "--partitions", partitions)
-    cluster.wait_healthy()
+@contextmanager
+def trickling(cluster: Cluster, partitions: int) -> Iterator[Future[list[tuple[float, float]]]]:
+    """Runs `trickle` meanwhile, and fails if that does."""
     stop = threading.Event()
     with ThreadPoolExecutor(1) as pool:
         writer = pool.submit(trickle, cluster, partitions, stop)
         try:
-            time.sleep(15)
-            began = time.monotonic()
-            said = cluster.cli("cluster", "backup", cluster.folder / "busy")
+            yield writer
         finally:
             stop.set()
+    writer.result()
+
+
+def check_pause(cluster: Cluster, partitions: int) -> None:
+    cluster.cli("topic", "create", "t", "--kind", "kafka", "--partitions", partitions)
+    cluster.wait_healthy()
+    with trickling(cluster, partitions) as writer:
+        time.sleep(15)
+        began = time.monotonic()
+        said = cluster.cli("cluster", "backup", cluster.folder / "busy")
     before = max(wait for at, wait in writer.result() if began - 7 < at < began)
     during = max(wait for at, wait in writer.result() if at >= began)
     say(said.strip())
@@ -66,17 +76,11 @@ def check_compaction(cluster: Cluster, backups: int) -> None:
     settings = ["--set", "cleanup.policy=compact", "--set", "max.compaction.lag.ms=1000"]
     cluster.cli("topic", "create", "t", "--kind", "kafka", "--partitions", 32, *settings)
     cluster.wait_healthy()
-    stop = threading.Event()
-    with ThreadPoolExecutor(1) as pool:
-        writer = pool.submit(trickle, cluster, 32, stop)
-        try:
-            time.sleep(10)
-            for number in range(backups):
-                said = cluster.cli("cluster", "backup", cluster.folder / f"compacted-{number}")
-                require("one moment" not in said, said)
-        finally:
-            stop.set()
-    writer.result()
+    with trickling(cluster, 32):
+        time.sleep(10)
+        for number in range(backups):
+            said = cluster.cli("cluster", "backup", cluster.folder / f"compacted-{number}")
+            require("one moment" not in said, said)
     say(f"{backups} backups of partitions that are compacted every second are each of one moment")
     cluster.cli("topic", "delete", "t", "--yes")
 
