@@ -177,9 +177,10 @@ fn series(text: &str) -> BTreeSet<String> {
     values.filter_map(|line| Some(line.rsplit_once(' ')?.0.to_owned())).collect()
 }
 
-/// Series that some nodes have and others lack, but for the numbers of nodes in labels.
+/// Series that some nodes have and others lack, but for the numbers of nodes in labels. Only its coordinator reports a consumer group.
 fn differences(sizes: &[BTreeSet<String>]) -> BTreeSet<String> {
-    let all: BTreeSet<_> = sizes.iter().flatten().map(|series| without_peer(series)).collect();
+    let common = sizes.iter().flatten().filter(|series| !series.contains("consumer_group=\""));
+    let all: BTreeSet<_> = common.map(|series| without_peer(series)).collect();
     let has = |node: &BTreeSet<String>, wanted: &String| {
         node.iter().any(|series| without_peer(series) == *wanted)
     };
