@@ -50,19 +50,20 @@ def quix(rig: Rig) -> None:
 
 
 def faust(rig: Rig) -> None:
-    count_in_python(rig, "faust")
+    """Faust fetches before its first seek, and then clears its queue. So it can drop records that are there when it starts."""
+    count_in_python(rig, "faust", b"Worker ready")
 
 
-def count_in_python(rig: Rig, name: str) -> None:
+def count_in_python(rig: Rig, name: str, ready: bytes = b"") -> None:
     requirements = APPLICATIONS / "requirements.txt"
     packages = cached("applications", [requirements], lambda it: pip("install", "--target", it, "-r", requirements))
     cluster, topics = rig.polyraft(3, DEFAULT_PROFILE), ("words", "counts")
     program = [sys.executable, "-B", str(APPLICATIONS / f"{name}_counts.py"), cluster.bootstrap, *topics]
-    count_words(cluster, ["env", f"PYTHONPATH={packages}", *program], rig.folder / name, topics, int)
+    count_words(cluster, ["env", f"PYTHONPATH={packages}", *program], rig.folder / name, topics, int, ready)
 
 
 def count_words(
-    cluster: Cluster, command: Sequence[str], home: Path, topics: tuple[str, str], number: Callable[[bytes], int]
+    cluster: Cluster, command: Sequence[str], home: Path, topics: tuple[str, str], number: Callable[[bytes], int], ready: bytes = b""
 ) -> None:
     """The application reads the first topic, and writes each word's count so far to the second."""
     admin = AdminClient({"bootstrap.servers": cluster.bootstrap, "log_level": 0})
@@ -82,7 +83,7 @@ def count_words(
         equal(last, dict(sent))
 
     def count() -> None:
-        with running(command, home):
+        with running(command, home, ready):
             send()
             eventually(check_counts)
             kill_each_node(cluster, send)
@@ -174,13 +175,15 @@ def postgres(port: int) -> Iterator[Callable[[str], object]]:
 
 
 @contextlib.contextmanager
-def running(command: Sequence[str], home: Path) -> Iterator[None]:
-    """Stops the application in order, so that it commits."""
+def running(command: Sequence[str], home: Path, ready: bytes = b"") -> Iterator[None]:
+    """Waits until the application has printed `ready`. Stops it in order, so that it commits."""
     home.mkdir(exist_ok=True)
     log = home.with_suffix(".log")
     with log.open("ab") as output:
+        start = output.tell()
         process = subprocess.Popen(command, cwd=home, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
     try:
+        wait_for("the application's start", lambda: ready in log.read_bytes()[start:], WAIT_S)
         yield
         require(process.poll() is None, "the application has ended")
         process.send_signal(signal.SIGTERM)
