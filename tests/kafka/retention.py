@@ -8,7 +8,7 @@ retention.ms (`-time`) or DeleteRecords (`-delete`) makes room, and producers go
 
 `foreign-*`: the same, but another program's file takes the disks' last byte, and stays.
 
-`one-*`: records fill only one replica's disk, and producers go on. Its node takes none after a restart either. The
+`one-*`: records fill only one replica's disk, and producers go on. Its node leaves room for deletions after a restart too. The
 partition is whole again after DeleteRecords (`-delete`), or once the balancer has moved that replica to a fourth node (`-move`).
 
 `absent`: one node is stopped, and many partitions take more records than the other disks hold. None is refused, and the node catches up.
@@ -24,7 +24,7 @@ from functools import partial
 from pathlib import Path
 
 import script
-from cluster import Cluster, require, wait_for
+from cluster import Cluster, Node, require, wait_for
 from disk import Disk, enter_own_mounts, on_disks
 from raw_client import EARLIEST, NONE, NOT_LEADER_OR_FOLLOWER, REQUEST_TIMED_OUT, STORAGE_ERROR, Client, batch, whole_batches
 from script import MIB, mebibytes, say
@@ -177,11 +177,10 @@ def fill_one(cluster: Cluster, disks: dict[int, Disk], case: str) -> None:
     behind = script.disk_bytes(full.records_dir)
     require(behind < 300 * MIB and not writer.errors[STORAGE_ERROR], f"{behind} bytes; errors: {dict(writer.errors)}")
     say(f"  node {full.id} has fallen behind at {mebibytes([behind])} of {mebibytes([writer.written_bytes])}")
-    full.stop()
-    full.start()
-    time.sleep(RESTARTED_S)
-    grown = script.disk_bytes(full.records_dir) - behind
-    require(grown < 8 * MIB, f"after a restart, node {full.id} has taken {grown} more bytes")
+    # With the larger amount it begins a snapshot, which does not fit.
+    for free, allowed in ((40 * MIB, 8 * MIB), (112 * MIB, 104 * MIB)):
+        taken = taken_after_restart(full, disks[full.id], free)
+        require(taken < allowed, f"after a restart with {free} free bytes, node {full.id} has taken {taken}")
     began = time.monotonic()
     if case == "one-move":
         cluster.cli("balance", "--apply")
@@ -191,6 +190,24 @@ def fill_one(cluster: Cluster, disks: dict[int, Disk], case: str) -> None:
     wait_for("the full node to delete its files", lambda: script.disk_bytes(full.records_dir) <= 24 * MIB, 180, 0.5)
     cluster.wait_healthy()
     say(f"  the partition is whole after {time.monotonic() - began:.0f} s, with {len(writer.read_back())} records")
+
+
+def taken_after_restart(node: Node, disk: Disk, free_bytes: int) -> int:
+    """The most that it takes of the free bytes and of its own reserve."""
+
+    def room() -> int:
+        return disk.free_bytes() + (node.data_dir / "reserve").stat().st_size
+
+    node.stop()
+    disk.leave(free_bytes)
+    before = least = room()
+    node.start()
+    end = time.monotonic() + RESTARTED_S
+    while time.monotonic() < end:
+        least = min(least, room())
+        time.sleep(0.1)
+    say(f"  after a restart with {mebibytes([free_bytes])} free, it has taken {mebibytes([before - least])}")
+    return before - least
 
 
 def write_without_one(cluster: Cluster, disks: dict[int, Disk]) -> None:

@@ -21,6 +21,9 @@ use std::time::Duration;
 use actix::prelude::*;
 use bytes::Bytes;
 use polyraft_core::cluster::cluster_version::WITH_FILES;
+use polyraft_core::cluster::fitness::Obstacle;
+use polyraft_core::cluster::registry::REGISTRY_GROUP;
+use polyraft_core::cluster::topic::PartitionName;
 use polyraft_core::error::with_causes;
 use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::ports::files::FileEnds;
@@ -36,6 +39,7 @@ use polyraft_core::wire::snapshot_wire::{
 };
 use tokio::sync::oneshot;
 
+use crate::directory::bypass::Bypass;
 use crate::directory::own_export::OwnExport;
 use crate::messages::disk::RemoveState;
 use crate::messages::snapshot::{
@@ -353,7 +357,7 @@ impl SnapshotTransfer {
 
     fn begin(&mut self, take: FetchSnapshot, ctx: &mut Context<Self>) {
         let FetchSnapshot { group, from, create } = take.clone();
-        if self.taken.contains_key(&group) {
+        if self.taken.contains_key(&group) || self.saves_space(group, create.as_ref()) {
             return;
         }
         if self.taken.len() >= INCOMING_MAX {
@@ -388,6 +392,20 @@ impl SnapshotTransfer {
         self.taken.insert(group, taken);
         self.tell();
         self.keep(group, None, ctx);
+    }
+
+    /// Whether the rest of the disk is kept for the registry and for deletions. No group needs a new replica for those.
+    fn saves_space(&self, group: GroupId, create: Option<&GroupIdentity>) -> bool {
+        let directory = &self.parts.directory;
+        match create.filter(|_| group != REGISTRY_GROUP) {
+            Some(new) => {
+                let kind = PartitionName::kind_of(&new.name);
+                directory.fitness.conditions().own().has(kind, Obstacle::NoSpace)
+            }
+            None => {
+                directory.group(group).is_some_and(|it| it.bypass.get() == Some(Bypass::NoSpace))
+            }
+        }
     }
 
     /// Has a chunk made durable, or room made for the first, and goes on.
@@ -436,6 +454,9 @@ impl SnapshotTransfer {
     }
 
     fn was_kept(&mut self, group: GroupId, ctx: &mut Context<Self>) {
+        if self.taken.get(&group).is_some_and(|it| self.saves_space(group, it.create.as_ref())) {
+            return self.give_up(group, &"the disk is nearly full");
+        }
         let Some(taken) = self.taken.get_mut(&group) else { return };
         taken.durable = Some(taken.durable.map_or(0, |chunks| chunks + 1));
         (taken.is_busy, taken.heard) = (false, self.parts.clock.now());

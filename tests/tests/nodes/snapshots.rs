@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use polyraft::{
-    ApplyContext, ApplyError, GroupEvent, GroupId, Health, Response, State, StateMachine,
+    ApplyContext, ApplyError, GroupEvent, GroupId, Health, Obstacle, Response, State, StateMachine,
 };
 use polyraft_actors::node::node_parts::NodeSettings;
 use polyraft_actors::runtime::guard::{Kill, KillMode};
@@ -184,8 +184,8 @@ impl StateMachine for Blocks {
     }
 }
 
-/// Bytes per virtual second of one snapshot over a round trip of 80 ms, with these rate limits.
-async fn throughput(blocks: u64, sender_rate: u64, receiver_rate: u64) -> u64 {
+/// A node that has just begun to receive a snapshot, over a round trip of 80 ms and with these rate limits.
+async fn receiving(blocks: u64, sender_rate: u64, receiver_rate: u64) -> (MemoryCluster, u64) {
     let mut options = options(1);
     options.machine = Arc::new(|_, _| Box::new(Blocks(0)));
     options.weather.delay = Duration::from_millis(40);
@@ -207,6 +207,13 @@ async fn throughput(blocks: u64, sender_rate: u64, receiver_rate: u64) -> u64 {
     cluster.restart(away, remains);
     let node = cluster.node(away);
     wait_until("a snapshot", DEADLINE, || !node.parts.incoming_snapshots().is_empty()).await;
+    (cluster, away)
+}
+
+/// Bytes per virtual second of that snapshot.
+async fn throughput(blocks: u64, sender_rate: u64, receiver_rate: u64) -> u64 {
+    let (cluster, away) = receiving(blocks, sender_rate, receiver_rate).await;
+    let node = cluster.node(away);
     let began = tokio::time::Instant::now();
     node.propose(GROUP, command(0), DEADLINE).await.expect("a forwarded proposal");
     let is_installed = || node.status(GROUP).is_some_and(|status| status.applied.get() >= blocks);
@@ -214,7 +221,7 @@ async fn throughput(blocks: u64, sender_rate: u64, receiver_rate: u64) -> u64 {
     wait_until("the installation", 2 * DEADLINE, is_installed).await;
     let took = began.elapsed();
     cluster.stop().await;
-    bytes * 1_000 / took.as_millis() as u64
+    blocks * BLOCK_BYTES * 1_000 / took.as_millis() as u64
 }
 
 /// One part per round trip would give 6.5 MB/s.
@@ -232,6 +239,22 @@ fn either_side_limits_the_rate_and_a_slow_snapshot_ends() {
         let rate = simulate(throughput(24, sender, receiver));
         assert!((LIMIT * 3 / 4..LIMIT * 102 / 100).contains(&rate), "{rate} bytes per second");
     }
+}
+
+#[test]
+fn a_snapshot_ends_before_it_has_filled_the_disk() {
+    const BLOCKS: u64 = 96;
+    simulate(async {
+        let (cluster, away) = receiving(BLOCKS, 256 << 10, u64::MAX).await;
+        let node = cluster.node(away);
+        let is_installed = || node.status(GROUP).is_some_and(|it| it.applied.get() >= BLOCKS);
+        node.api.fitness().set_obstacle("", Obstacle::NoSpace, true);
+        tokio::time::sleep(DEADLINE).await;
+        assert!(!is_installed() && node.parts.incoming_snapshots().is_empty());
+        node.api.fitness().set_obstacle("", Obstacle::NoSpace, false);
+        wait_until("the installation", DEADLINE, is_installed).await;
+        cluster.stop().await;
+    });
 }
 
 const KEYS: u64 = 10_000;

@@ -86,6 +86,8 @@ fn a_full_replica_is_replaced_once_its_group_fits() {
         let full = cluster.node(id);
         full.parts.directory.fitness.space().missing_bytes = LARGE_BYTES;
         wait_until("free space", DEADLINE, || !has_large_file(full)).await;
+        sleep(DEADLINE).await;
+        assert_eq!(full.remains.disks.state.files().bytes(), 0, "a new replica waits for space");
         full.api.fitness().set_obstacle("", Obstacle::NoSpace, false);
         let is_whole = || full.api.leadership(GROUP).is_some_and(|led| led.in_sync().count() == 3);
         wait_until("a new replica", DEADLINE, is_whole).await;
