@@ -130,7 +130,8 @@ upgrades() {
     for release in $RELEASES; do
         export "OLD_${release^^}=$TOOL_CACHE/releases/$release"
     done
-    ignored_tests upgraded --show-output
+    # The releases are unoptimised. With all five clusters at once, two cores leave them too slow to take writes.
+    ignored_tests upgraded --show-output --test-threads 1
 }
 
 # A program cannot tell a keyspace from the reference etcd.
