@@ -4,7 +4,7 @@ set -euo pipefail
 
 root="$(realpath "$(dirname "$0")/..")"
 cd "$root/runtime/service/src/admin/page"
-readonly PACKAGES=(typescript@5.9.3 eslint@9.39.1 @eslint/js@9.39.1 @types/node@20.19.0 kafkajs@2.2.4)
+readonly PACKAGES=(typescript@7.1.2 eslint@10.17.0 @eslint/js@10.0.1 @types/node@26.6.13 kafkajs@2.2.4)
 scratch="$(mktemp -d)"
 trap 'rm -rf "$scratch"' EXIT
 npm install --prefix "$scratch" --no-audit --no-fund --ignore-scripts --loglevel error "${PACKAGES[@]}" >/dev/null

@@ -3,12 +3,12 @@
 # tests, the configuration, every expression of a dashboard) and Grafana's published schema types.
 # Then every judge is given a bad sample, which it must refuse.
 #
-# Needs promtool, node and npm (Debian: prometheus, nodejs, npm); fetches the two packages below into a
+# Needs promtool, node and npm (Debian: prometheus, nodejs, npm); fetches the packages below into a
 # temporary folder.
 set -euo pipefail
 
 here="$(cd "$(dirname "$0")" && pwd)"
-readonly here SCHEMA=@grafana/schema@10.4.19 TYPESCRIPT=typescript@5.4.5
+readonly here GRAFANA=13.2.3 TYPESCRIPT=typescript@7.1.2
 scratch="$(mktemp -d)"
 readonly scratch
 trap 'rm -rf "$scratch"' EXIT
@@ -16,7 +16,11 @@ trap 'rm -rf "$scratch"' EXIT
 fetch_types() {
     echo '{"private": true}' >"$scratch/package.json"
     npm install --prefix "$scratch" --no-audit --no-fund --ignore-scripts --loglevel error \
-        "$SCHEMA" "$TYPESCRIPT" >/dev/null
+        "@grafana/schema@$GRAFANA" "$TYPESCRIPT" >/dev/null
+    # For the type of a query. Installing it would bring Grafana's whole user interface.
+    local archive
+    archive="$(npm pack --silent --pack-destination "$scratch" "@grafana/prometheus@$GRAFANA")"
+    tar --extract --to-stdout --file "$scratch/$archive" package/dist/types/dataquery.d.ts >"$scratch/dataquery.d.ts"
 }
 
 # The judges. Their commands are chained: `set -e` means nothing where a refusal is expected.
@@ -100,6 +104,7 @@ refused types "a text for a number" dashboards/storage.json '"h":8' '"h":"8"'
 refused types "an unknown field of a dashboard" dashboards/storage.json '"editable":' '"editabel":'
 refused types "an unknown field of a panel" dashboards/storage.json '"title":"Sizes"' '"title":"Sizes","subtitle":"x"'
 refused types "an unknown option of a graph" dashboards/storage.json '"showPoints":' '"showPoint":'
+refused types "an unknown field of a query" dashboards/storage.json '"legendFormat":' '"legendFormt":'
 refused types "a required field left out" dashboards/storage.json '"schemaVersion": 39,' ''
 refused expressions "an expression that is none" dashboards/storage.json 'histogram_quantile(0.5,' 'histogram_quantile(0.5'
 refused rules "a rule's expression that is none" rules/polyraft-alerts.yml 'increase(' 'increas('

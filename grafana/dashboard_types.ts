@@ -2,7 +2,7 @@
 import type {
     AnnotationQuery, Dashboard, FieldConfig, FieldConfigSource, Panel,
 } from "@grafana/schema";
-import type { PrometheusDataQuery } from "@grafana/schema/dist/esm/raw/composable/prometheus/dataquery/x/PrometheusDataQuery_types.gen";
+import type { Prometheus as PrometheusDataQuery } from "./dataquery";
 import type { Options as StatOptions } from "@grafana/schema/dist/esm/raw/composable/stat/panelcfg/x/StatPanelCfg_types.gen";
 import type {
     FieldConfig as GraphField, Options as GraphOptions,

@@ -1,7 +1,5 @@
 """A cluster that is filled once and saved, so that each trial starts from a sound copy."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Sequence

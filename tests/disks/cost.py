@@ -5,8 +5,6 @@ With `--hold-version` that protection is off, so the result is what everything e
 A benchmark: it fails only if a step does. etcd's calls go to two clusters of three processes, in turn.
 """
 
-from __future__ import annotations
-
 import argparse
 import subprocess
 import sys

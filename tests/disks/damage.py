@@ -4,8 +4,6 @@ Promise: a fault changes live data of one file, or else raises `DrawAgain` and c
 Source: storage/FORMAT.md.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from dataclasses import dataclass

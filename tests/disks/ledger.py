@@ -3,8 +3,6 @@
 An error is never a wrong answer. A write that failed may appear or not.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

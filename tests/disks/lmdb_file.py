@@ -3,8 +3,6 @@
 It reads the layout of LMDB 0.9 on a little-endian machine of 64 bits. Places are ranges of bytes in the file.
 """
 
-from __future__ import annotations
-
 import struct
 from dataclasses import dataclass
 from pathlib import Path

@@ -4,8 +4,6 @@
 README.md describes the trials and their outcomes.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import re

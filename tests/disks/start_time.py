@@ -4,8 +4,6 @@
 A benchmark: it fails only if a step does. The state is filled once, by the earlier release.
 """
 
-from __future__ import annotations
-
 import argparse
 import base64
 import os

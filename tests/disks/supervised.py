@@ -3,8 +3,6 @@
 Promise: a node that ends by itself, or keeps failing /livez, is started again, and `ends` records it.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import signal

@@ -3,8 +3,6 @@
 damage → lead → read → back up → write → compare → restart, if it was running → read → verify the files
 """
 
-from __future__ import annotations
-
 import copy
 import re
 import time

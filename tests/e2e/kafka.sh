@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Goal: Kafka's tools and librdkafka work on three nodes, and grants hold.
-# Needs: Python 3.11 with pip, Java 17, Maven, kcat and openssl. It runs what it can without one, and exits with 77.
+# Needs: Python 3.14 with pip, Java 25, Maven, kcat and openssl. It runs what it can without one, and exits with 77.
 # Usage: tests/e2e/kafka.sh PATH/TO/polyraft
 set -euo pipefail
 # shellcheck source=tests/e2e/setup.sh

@@ -12,9 +12,10 @@ fi
 cd "$(dirname "$0")/../.."
 
 TARGET=aarch64-apple-darwin
-RUST=1.94.0
-ZIG=0.15.2
-ZIGBUILD=0.24.0
+# The newest for which conda-forge has the library of this target. It is older than `rust-version`.
+RUST=1.96.0
+ZIG=0.17.1
+ZIGBUILD=0.25.1
 tools="$(realpath -m "${XDG_CACHE_HOME:-$HOME/.cache}/polyraft")/macos-$RUST-$ZIG-$ZIGBUILD"
 
 if [[ ! -e "$tools/installed" ]]; then
@@ -35,6 +36,6 @@ export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-target}/macos" CARGO_INCREMENTAL=0
 export CARGO_PROFILE_DEV_OPT_LEVEL=0 CARGO_PROFILE_DEV_DEBUG=none
 export CFLAGS="-O0 -g0 -fno-sanitize=undefined" RUSTFLAGS="--deny warnings"
 # mimalloc's C needs a header of Apple's SDK, which Zig lacks. This setting replaces its build script.
-cargo-zigbuild check --locked --target "$TARGET" --package polyraft-server --bin polyraft \
+cargo-zigbuild check --locked --ignore-rust-version --target "$TARGET" --package polyraft-server --bin polyraft \
     --config "target.$TARGET.mimalloc.rustc-link-lib=[]"
 echo "polyraft compiles for $TARGET. Not checked: mimalloc's C, and linking."

@@ -41,7 +41,7 @@ def fits(wanted: object, got: object) -> bool:
         return isinstance(got, dict) and all(
             (key not in got) if value is None else fits(value, got.get(key)) for key, value in wanted.items())
     if isinstance(wanted, list):
-        return isinstance(got, list) and len(got) == len(wanted) and all(map(fits, wanted, got))
+        return isinstance(got, list) and len(got) == len(wanted) and all(map(fits, wanted, got, strict=True))
     return bool(wanted(got)) if callable(wanted) else type(wanted) is type(got) and wanted == got
 
 

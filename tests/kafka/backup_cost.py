@@ -1,8 +1,6 @@
 #!/usr/bin/env python3
 """The cost of backups: how long writers wait, whether compaction costs them their moment, and how much is copied after few new records."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

@@ -12,8 +12,6 @@ resident memory; `PSS` includes mapped files. Neither includes the rest of the p
 The figures have no verdict. The script fails if a record fails, or if a topic does not hold what was acknowledged.
 """
 
-from __future__ import annotations
-
 import argparse
 import dataclasses
 import json

@@ -3,8 +3,6 @@
 Source: W3C, "WebDriver"; `goog/cdp` and `se/log` are chromedriver's own.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -10,8 +10,6 @@ Promise: leaving the `with` block ends every node. Each node's output is in FOLD
 Not here: Kafka's own programs (tools.py).
 """
 
-from __future__ import annotations
-
 import json
 import secrets
 import signal

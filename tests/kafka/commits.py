@@ -8,8 +8,6 @@ commits. The figures are medians, and have no verdict.
 transaction is complete, until it is. By default they would look every 20 ms, and after 100 ms leave it to the client.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import statistics

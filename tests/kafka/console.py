@@ -5,8 +5,6 @@ It prints how long each view takes. After a lagging group, full disks and dead n
 a phone, and all views must agree with `cluster check`. Names with markup stay text. Needs root and Debian's chromium-driver.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import time

@@ -6,8 +6,6 @@ committed again. A backup is taken halfway. In the end it is restored into a new
 Needs root, for disks whose power can be cut.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import random

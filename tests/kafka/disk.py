@@ -4,8 +4,6 @@ Promise: after `cut` and `restore`, what was not synced is gone. Needs root.
 Source: EXT4_IOC_SHUTDOWN in fs/ext4/ext4.h; xfstests' `godown`.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -8,8 +8,6 @@ what the group saw, and a full read in the end. Needs root, for disks whose powe
 `backup`: a backup under that load is restored into a new cluster, where the group goes on.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import time

@@ -4,8 +4,6 @@
 A value is a number, and a producer sends rising ones. Run this file to test the judge on doctored histories.
 """
 
-from __future__ import annotations
-
 import unittest
 from collections import Counter
 from collections.abc import Iterable, Iterator

@@ -4,8 +4,6 @@
 It is measured while they are empty, and again after each has had a record.
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from pathlib import Path

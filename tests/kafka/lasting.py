@@ -7,8 +7,6 @@ queue must build up first. No client may pause for longer than its request timeo
 In the end nothing is lost, doubled or reordered. Needs root.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import time

@@ -1,7 +1,5 @@
 """Control groups that limit each node of a cluster. Needs root."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterator, Mapping

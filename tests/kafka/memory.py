@@ -6,8 +6,6 @@ No node may be killed, and both kinds of clients must be served. The nodes take 
 Needs root.
 """
 
-from __future__ import annotations
-
 import argparse
 import base64
 import json

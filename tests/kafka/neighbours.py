@@ -8,8 +8,6 @@ the page cache. `inflating`: producers send batches that inflate a thousandfold.
 The script fails if a call fails or stalls. The p99s have no verdict, because the neighbours share the nodes' cores.
 """
 
-from __future__ import annotations
-
 import argparse
 import base64
 import http.client

@@ -4,8 +4,6 @@ Promise: a port is free for TCP and UDP when it is returned. Nobody else who ask
 gets it while this process lives, even if nothing listens on it. That file has the rule.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 import socket

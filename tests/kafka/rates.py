@@ -15,8 +15,6 @@ With --round-trip, the script makes a network namespace, which needs root. The s
 of 1,500 bytes. Clients stay on loopback.
 """
 
-from __future__ import annotations
-
 import argparse
 import ctypes
 import json

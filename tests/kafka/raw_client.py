@@ -4,8 +4,6 @@ It uses old versions, which have no tagged fields. `produce` and `fetch` never r
 Source: Kafka's protocol guide.
 """
 
-from __future__ import annotations
-
 import gzip
 import socket
 import struct

@@ -14,8 +14,6 @@ partition is whole again after DeleteRecords (`-delete`), or once the balancer h
 `absent`: one node is stopped, and many partitions take more records than the other disks hold. None is refused, and the node catches up.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import time

@@ -1,7 +1,5 @@
 """What the load scripts share: their common flags, a scratch folder, and what processes cost."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

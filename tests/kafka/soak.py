@@ -6,8 +6,6 @@ Any node is paused or cut off, but only the last two are killed: the others show
 A figure has levelled off if its median in the last quarter is within a twentieth, and a small allowance, of that in the third.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import itertools

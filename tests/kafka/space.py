@@ -6,8 +6,6 @@ Beside one short disk, etcd's puts go on through every node. Beside two they are
 An idle node whose disk hangs does not count towards a quorum. Needs root.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import shutil

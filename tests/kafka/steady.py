@@ -5,8 +5,6 @@ Kafka's producer performance test, with its defaults, sends records of 1,024 byt
 100,000 records, then five minutes of them.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 import subprocess

@@ -5,8 +5,6 @@ Every partition must commit in each period, and elections must die down: in the 
 groups. Needs root, and a release build.
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from pathlib import Path

@@ -60,7 +60,7 @@ def jars(name: str, pom: Path) -> Path:
     need("java", "mvn")
 
     def fetch(folder: Path) -> None:
-        goal = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies"
+        goal = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies"
         command = ["mvn", "--batch-mode", "--quiet", "--file", str(pom), goal, f"-DoutputDirectory={folder}"]
         subprocess.run(command, check=True, stdout=sys.stderr)
 
@@ -126,7 +126,7 @@ class KafkaBrokers:
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
         self.bootstrap = ",".join(f"127.0.0.1:{port}" for port in ports)
 
-    def __enter__(self) -> "KafkaBrokers":
+    def __enter__(self) -> KafkaBrokers:
         try:
             self.start()
         except BaseException:

@@ -5,8 +5,6 @@ The cluster version is held until the end. No record may be lost, doubled or reo
 restore a backup that this one has taken meanwhile.
 """
 
-from __future__ import annotations
-
 import argparse
 from pathlib import Path
 

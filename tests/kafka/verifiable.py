@@ -3,8 +3,6 @@
 The clients keep their defaults, but for retries and, if they are impatient, for timeouts that let them notice a fault soon.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections import Counter

@@ -1,7 +1,5 @@
 """Clients with their default timeouts that write numbered values at a steady rate, beside a script's faults."""
 
-from __future__ import annotations
-
 import base64
 import json
 import subprocess

@@ -163,7 +163,7 @@ pub(crate) fn host_and_port(address: &str) -> Option<(&str, u16)> {
     let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     let is_name = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
     let host = bracketed.or(host.chars().all(is_name).then_some(host))?;
-    Some((host, port.parse().ok()?)).filter(|_| (1..=253).contains(&host.len()))
+    (1..=253).contains(&host.len()).then_some((host, port.parse().ok()?))
 }
 
 fn advertise<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {

@@ -1,6 +1,6 @@
 module polyraft/tests/dragonboat
 
-go 1.26.0
+go 1.27.0
 
 require github.com/lni/dragonboat/v4 v4.0.0-20221229082114-168790480b9e
 

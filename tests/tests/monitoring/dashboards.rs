@@ -283,6 +283,7 @@ fn stat_options() -> Value {
         "graphMode": "area",
         "justifyMode": "auto",
         "orientation": "auto",
+        "percentChangeColorMode": "standard",
         "reduceOptions": { "calcs": ["lastNotNull"], "values": false },
         "showPercentChange": false,
         "textMode": "auto",

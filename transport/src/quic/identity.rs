@@ -6,12 +6,12 @@
 
 use polyraft_core::ids::NodeId;
 use polyraft_core::ports::CertificateFacts;
-use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, UnixTime};
 use rustls::sign::CertifiedKey;
 use webpki::EndEntityCert;
 
 use super::certificate_facts::{facts, forged_list, is_any_list_of};
+use super::crypto;
 use super::identity_error::{IdentityError, IdentityPart, KeyFault};
 use super::trust::{CertificateFault, Trust};
 use crate::credential_file::{CredentialError, certificates_in, key_in, lists_in};
@@ -260,7 +260,7 @@ fn check_key(
     key: &PrivateKeyDer<'static>,
 ) -> Result<(), IdentityError> {
     let unsupported = |_| IdentityError::Key { source: Box::new(KeyFault::of_kind(key)) };
-    let loaded = ring::default_provider().key_provider.load_private_key(key.clone_key());
+    let loaded = crypto::provider().key_provider.load_private_key(key.clone_key());
     let certified = CertifiedKey::new(chain.to_vec(), loaded.map_err(unsupported)?);
     // The library's error says nothing more.
     certified

@@ -17,6 +17,7 @@ mod certificate_facts;
 mod close;
 mod config;
 mod congestion;
+mod crypto;
 mod dial;
 mod establish;
 mod hello;

@@ -10,12 +10,13 @@ use polyraft_core::ids::NodeId;
 use quinn::Connection;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, ring, verify_tls13_signature};
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, SignatureScheme};
 use webpki::KeyUsage;
 
+use super::crypto;
 use super::identity::{Identity, node_uri};
 use super::identity_error::IdentityError;
 use super::refusal::{Refusal, Refusals};
@@ -47,7 +48,7 @@ impl Tls {
         refusals: Arc<Refusals>,
     ) -> Self {
         let alpn = versions.iter().map(|version| version.alpn()).collect();
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(crypto::provider());
         Self { provider, identity, round: 0, cluster, alpn, refusals }
     }
 

@@ -9,13 +9,13 @@
 
 use std::time::Duration;
 
-use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, TrustAnchor, UnixTime};
 use webpki::{
     CertRevocationList, EndEntityCert, Error, ExtendedKeyUsageValidator, KeyPurposeIdIter,
     KeyUsage, OwnedCertRevocationList, RevocationOptionsBuilder, UnknownStatusPolicy,
 };
 
+use super::crypto;
 use super::refusal::Refusal;
 
 /// What a node trusts.
@@ -157,7 +157,7 @@ impl Trust {
         let revocation = RevocationOptionsBuilder::new(&lists)
             .ok()
             .map(|options| options.with_status_policy(UnknownStatusPolicy::Allow).build());
-        let algorithms = ring::default_provider().signature_verification_algorithms.all;
+        let algorithms = crypto::provider().signature_verification_algorithms.all;
         EndEntityCert::try_from(leaf)?
             .verify_for_usage(
                 algorithms,

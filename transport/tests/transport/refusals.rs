@@ -89,6 +89,7 @@ impl Scene {
         let mut roots = rustls::RootCertStore::empty();
         let root = CertificateDer::from_pem_slice(self.authority.root_pem().as_bytes()).unwrap();
         roots.add(root).unwrap();
+        #[expect(deprecated, reason = "the provider of the transport itself")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let builder = rustls::ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])

@@ -41,6 +41,7 @@ fn settings(path: &Path) -> Result<ClientConfig, Box<dyn Error + Send + Sync>> {
     for authority in certificates_in(&std::fs::read(path)?)? {
         roots.add(authority.into())?;
     }
+    #[expect(deprecated, reason = "`ring` is the transport's provider, which says why")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ClientConfig::builder_with_provider(provider);
     Ok(builder

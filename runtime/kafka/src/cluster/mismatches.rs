@@ -15,14 +15,14 @@ impl Cluster {
     pub(super) async fn warn_of_mismatches(&self) {
         self.in_use().await;
         let mut known = Vec::new();
-        for check in 1.. {
+        for check in (1..=REPEATED_AFTER).cycle() {
             // First, since the rows at a start may be those of the settings before.
             tokio::time::sleep(INTERVAL).await;
             let (mut brokers, members) = (self.shared.borrow().brokers.clone(), self.members());
             brokers.retain(|node, _| members.iter().any(|member| member.get() == *node));
             let found = mismatches(&brokers);
             for mismatch in
-                found.iter().filter(|it| !known.contains(*it) || check % REPEATED_AFTER == 0)
+                found.iter().filter(|it| !known.contains(*it) || check == REPEATED_AFTER)
             {
                 tracing::warn!("{mismatch}");
             }

@@ -118,7 +118,7 @@ impl Lags {
             });
         })?;
         let lag = |Measurement { lag, has_members, .. }: &Measurement| Lag {
-            records: Some(lag.records).filter(|_| !lag.is_unknown),
+            records: (!lag.is_unknown).then_some(lag.records),
             has_members: *has_members,
         };
         Ok(self.by_group.iter().map(|(id, it)| (id.clone(), lag(it))).collect())

@@ -155,7 +155,7 @@ impl<S: Service> ServiceSimulation<S> {
                 if recorder.lock().entries < due {
                     sleep(POLL).await;
                 } else if let Ok(backup) = back_up(&node).await {
-                    return Some(backup).filter(|_| !is_done.get());
+                    return (!is_done.get()).then_some(backup);
                 } else {
                     sleep(RETRY_PAUSE).await;
                 }

@@ -9,6 +9,7 @@
 //! two reads have returned the same content, so half-written files are ignored.
 //! Not here: what a user may do, which each service decides.
 
+mod crypto;
 mod dates;
 mod version_1;
 
@@ -20,7 +21,6 @@ use std::time::{Duration, Instant};
 
 use polyraft::certificates::{certificates_in, key_in, lists_in};
 use polyraft::{Node, config_text};
-use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
@@ -324,7 +324,7 @@ impl ClientTlsConfig {
         let chain = certificates_in(&content.cert).map_err(wrong("cert", &self.cert))?;
         let key = key_in(&content.key).map_err(wrong("key", &self.key))?;
         let key = PrivateKeyDer::try_from(key).map_err(wrong("key", &self.key))?;
-        let mut settings = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let mut settings = ServerConfig::builder_with_provider(Arc::new(crypto::provider()))
             .with_safe_default_protocol_versions()
             .map_err(wrong("cert", &self.cert))?
             .with_client_cert_verifier(self.verifier(content)?)
@@ -356,7 +356,7 @@ impl ClientTlsConfig {
         for root in &authorities {
             roots.add(root[..].into()).map_err(wrong("ca", path))?;
         }
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(crypto::provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
             .with_crls(lists.iter().cloned().map(Into::into))
             // An authority without a revocation list has revoked nothing.

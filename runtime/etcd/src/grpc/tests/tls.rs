@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 use hyper_util::rt::TokioIo;
 use polyraft_service::listener::client_tls::{ClientTls, ClientTlsConfig};
 use rcgen::{CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType, KeyPair};
-use rustls::crypto::ring;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 use tempfile::TempDir;
@@ -26,6 +26,11 @@ use crate::messages::etcdserverpb::auth_client::AuthClient;
 use crate::messages::etcdserverpb::cluster_client::ClusterClient;
 use crate::messages::etcdserverpb::kv_client::KvClient;
 use crate::messages::etcdserverpb::*;
+
+#[expect(deprecated, reason = "`ring` is the transport's provider, which says why")]
+fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
 
 /// An authority, and the files of a server that trusts it.
 struct Files {
@@ -74,7 +79,7 @@ impl Files {
     fn client(&self, name: Option<&str>) -> Connector {
         let mut roots = RootCertStore::empty();
         roots.add(self.authority.der().clone()).unwrap();
-        let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let config = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_root_certificates(roots);
@@ -347,7 +352,7 @@ async fn a_certificate_of_version_1_is_checked_as_any_other() {
         for version in rustls::ALL_VERSIONS {
             let mut roots = RootCertStore::empty();
             roots.add(files.authority.der().clone()).unwrap();
-            let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+            let config = ClientConfig::builder_with_provider(provider());
             let config =
                 config.with_protocol_versions(&[version]).unwrap().with_root_certificates(roots);
             let answer =
