@@ -13,7 +13,7 @@ pub fn run(data: &[u8]) {
     let mut parts = data.split(|byte| *byte == 0);
     let Ok(text) = std::str::from_utf8(parts.next().unwrap_or_default()) else { return };
     let rest: Vec<_> = parts.map(|part| OsString::from_vec(part.to_vec())).collect();
-    let vars = || rest.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone()));
+    let vars = || rest.as_chunks().0.iter().map(|[name, value]| (name.clone(), value.clone()));
     let read = || match config_from_text(text, vars()) {
         Ok(config) => Ok(format!("{config:?}")),
         Err(errors) => Err(errors.to_string()),

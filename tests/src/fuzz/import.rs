@@ -29,7 +29,8 @@ pub fn run(bytes: &[u8]) {
 /// Corrects the checksums first.
 fn open(bytes: &[u8]) -> Result<Snapshot, ImportError> {
     let mut bytes = bytes.to_vec();
-    for meta in bytes.chunks_exact_mut(PAGE_BYTES).take(2).map(|page| &mut page[HEAD_BYTES..]) {
+    let (pages, _) = bytes.as_chunks_mut::<PAGE_BYTES>();
+    for meta in pages.iter_mut().take(2).map(|page| &mut page[HEAD_BYTES..]) {
         // FNV-1a.
         let sum = meta[..META_BYTES].iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
             (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)

@@ -92,7 +92,7 @@ fn a_move_ends_although_its_group_always_applies_late() {
         let (cluster, group) = start_with_group(options, 4, (NAME, 3)).await;
         let busy = handle(&cluster, 1);
         let load = tokio::spawn(async move {
-            for number in 1.. {
+            for number in 1..u64::MAX {
                 propose_beside(&busy, number);
                 sleep(TICK).await;
             }

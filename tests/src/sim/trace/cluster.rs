@@ -256,7 +256,7 @@ impl TracedCluster {
         let transitions = ["joint", "explicit"];
         let steps: Vec<_> =
             command.words[1..].iter().filter(|word| !transitions.contains(word)).collect();
-        for pair in steps.chunks_exact(2) {
+        for pair in steps.as_chunks::<2>().0 {
             let kind = match *pair[0] {
                 "add-voter" => ConfChangeKind::AddVoter,
                 "add-learner" => ConfChangeKind::AddLearner,

@@ -347,7 +347,9 @@ async fn a_certificate_of_version_1_is_checked_as_any_other() {
         [params.not_before, params.not_after] =
             [years.0, years.1].map(|it| rcgen::date_time_ymd(it, 1, 1));
         let chain = vec![version_1(&files, params, &key, signer).into()];
-        let holder = ring::sign::any_supported_type(&holder.serialize_der().try_into().unwrap());
+        let holder = rustls::crypto::ring::sign::any_supported_type(
+            &holder.serialize_der().try_into().unwrap(),
+        );
         let shown = Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, holder.unwrap())));
         for version in rustls::ALL_VERSIONS {
             let mut roots = RootCertStore::empty();

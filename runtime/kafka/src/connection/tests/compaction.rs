@@ -49,7 +49,7 @@ async fn each_key_keeps_its_last_value_and_a_fetch_in_any_gap_gets_ahead() {
         (brokers.lead(1, 0).await, vec![7; 150_000], BTreeMap::new());
     for offset in 0..60u8 {
         let key = [if offset % 3 == 0 { offset } else { 100 + offset % 2 }];
-        let value = Some(&value[..]).filter(|_| offset < 58);
+        let value = (offset < 58).then_some(&value[..]);
         let batch = keyed_batch(Codec::None, &[(1_000 - i64::from(offset), Some(&key), value)]);
         assert_eq!(client.produce(-1, batch).await, Ok(offset.into()));
         last.insert(key, value.map(|_| i64::from(offset)));
