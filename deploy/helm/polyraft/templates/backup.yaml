@@ -62,7 +62,7 @@ spec:
                 {{- end }}
                 --admin, "{{ if (.Values.tls).admin }}https://{{ end }}{{ $host }}:2381"]
               resources:
-                requests: { cpu: 100m, memory: 128Mi }
+                requests: { cpu: 100m, memory: 192Mi }
               securityContext:
                 allowPrivilegeEscalation: false
                 readOnlyRootFilesystem: true
