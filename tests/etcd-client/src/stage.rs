@@ -144,7 +144,7 @@ impl Stage {
     pub(crate) fn elect_again(&mut self, pause: Duration) {
         let addresses: Vec<_> = (0..3).map(|at| self.cluster.admin(at).to_owned()).collect();
         self.again.spawn(async move {
-            for round in 0.. {
+            for round in 0..usize::MAX {
                 for (node, address) in (1..).zip(&addresses) {
                     // A node that does not answer now does so in the next round.
                     if let Some(group) = led_group(address, node, round).await {

@@ -103,7 +103,7 @@ async fn fill(mut client: Client, number: usize, bytes: usize) -> Result<(), etc
 }
 
 async fn write(mut client: Client, number: usize, puts: Puts) {
-    for position in 0.. {
+    for position in 0..usize::MAX {
         let sent = Instant::now();
         while client.put(key(position), [0; 128], None).await.is_err() {}
         puts.lock().expect("no panic")[number].push((Instant::now(), sent.elapsed()));
