@@ -257,11 +257,13 @@ secure() {
 # A root that holds a binary, its libraries, and certificates of three nodes.
 make_root() {
     local root="$1" cluster="$2" library id
-    mkdir -p "$root"/{proc,dev,etc/polyraft/certs,etc/polyraft/tokens,var/lib/polyraft,usr/local/bin}
+    mkdir -p "$root"/{proc,dev,etc/polyraft/certs,etc/polyraft/tokens,var/lib/polyraft,usr/lib,usr/local/bin}
     cp "$binary" "$root/usr/local/bin/polyraft"
     while read -r library; do
         mkdir -p "$root$(dirname "$library")"
         cp -L "$library" "$root$library"
+        # The root has no ld.so.cache, so the loader does not look in a compiler's own folder.
+        cp -L "$library" "$root/usr/lib/"
     done < <(ldd "$binary" | grep -o '/[^ ]*')
     "$binary" certs init --cluster "$cluster" --dir "$root/etc/polyraft/certs" >/dev/null
     for id in 1 2 3; do

@@ -166,8 +166,11 @@ add_programs() { # root folder, programs: copies them to its /usr/local/bin, wit
 
 add_libraries() { # root folder, program
     local library
+    mkdir -p "$1/usr/lib"
     for library in $(ldd "$2" | grep -o '/[^ ]*'); do
         cp -L --parents "$library" "$1"
+        # The root has no ld.so.cache, so the loader does not look in a compiler's own folder.
+        cp -L "$library" "$1/usr/lib/"
     done
 }
 
