@@ -311,7 +311,10 @@ async fn final_version(cluster: &impl Cluster, first: u32) -> u32 {
         return first;
     }
     match transfer::catalogue_so_far(cluster).await {
-        Ok((catalogue, _)) => catalogue.cluster_version.max(first),
+        // A node's own version follows the registry's a moment later, and other nodes may be ahead of it.
+        Ok((catalogue, registry)) => {
+            decoded(&registry).version().max(catalogue.cluster_version).max(first)
+        }
         Err(error) => {
             tracing::warn!(%error, "the cluster version is unknown: earlier releases may refuse this backup");
             NEWEST
