@@ -157,7 +157,7 @@ fn encoding_of(headers: &HeaderMap) -> &[u8] {
     headers.get("grpc-encoding").map_or(b"identity", HeaderValue::as_bytes)
 }
 
-/// Reads a request's body to its end, and decodes the first message. One that is too large is refused by its prefix.
+/// Reads a request's body to its end, and decodes its only message. One that is too large is refused by its prefix.
 async fn read_message<Q: Message + Default>(
     mut body: impl RequestBody,
     is_gzip: bool,
@@ -166,19 +166,20 @@ async fn read_message<Q: Message + Default>(
     let (mut read, mut len) = (Bytes::new(), None);
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| Status::from_error(error.into()))?;
-        let is_whole = len.is_some_and(|len| PREFIX_BYTES + len <= read.len());
-        if let Some(data) = frame.into_data().ok().filter(|_| !is_whole) {
+        if let Ok(data) = frame.into_data() {
             read = joined(read, data);
             len = prefix_of(&read).map(|(_, len)| check_len(len, max).map(|()| len)).transpose()?;
         }
+        if len.is_some_and(|len| PREFIX_BYTES + len < read.len()) {
+            return Err(Status::internal("polyraft: bytes follow the one message of this call"));
+        }
     }
-    let Some(len) = len.filter(|len| PREFIX_BYTES + len <= read.len()) else {
+    if len.is_none_or(|len| read.len() < PREFIX_BYTES + len) {
         let bytes = read.len();
         return Err(Status::internal(format!("polyraft: a request of {bytes} bytes is cut short")));
-    };
+    }
     let flag = read[0];
     read.advance(PREFIX_BYTES);
-    read.truncate(len);
     let message = match flag {
         0 => read,
         1 if is_gzip => inflated(&read, max)?,
@@ -355,10 +356,11 @@ mod tests {
         let max = crate::limits::Bounds::DEFAULT.frame_bytes_max();
         let too_large = [&[0][..], &(max as u32 + 1).to_be_bytes()].concat();
         let (small, inflating) = (compressed(&get[PREFIX_BYTES..]), compressed(&vec![0; max + 1]));
-        let cases: [(&str, &str, Vec<&[u8]>, Code); 14] = [
+        let cases: [(&str, &str, Vec<&[u8]>, Code); 15] = [
             ("whole", "identity", vec![&get], Code::Ok),
             ("byte by byte", "identity", get.chunks(1).collect(), Code::Ok),
-            ("twice", "identity", vec![&get, &get], Code::Ok),
+            ("twice", "identity", vec![&get, &get], Code::Internal),
+            ("with half a prefix more", "identity", vec![&get, &get[..3]], Code::Internal),
             ("without a key", "identity", vec![&[0; PREFIX_BYTES]], Code::InvalidArgument),
             ("nothing", "identity", vec![], Code::Internal),
             ("half a prefix", "identity", vec![&get[..3]], Code::Internal),
