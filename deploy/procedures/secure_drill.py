@@ -16,7 +16,7 @@ sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/kafka"))
 
 from tools import java_tool, kafka_classpath, use_python_clients  # noqa: E402
 
-TOOLS = {"kafka-topics.sh": "TopicCommand", "kafka-acls.sh": "AclCommand", "kafka-configs.sh": "kafka.admin.ConfigCommand"}
+TOOLS = {"kafka-topics.sh": "TopicCommand", "kafka-acls.sh": "AclCommand", "kafka-configs.sh": "ConfigCommand"}
 AS_ADMIN = f"--bootstrap-server db-2:9092 --command-config {OPERATOR}/client.properties"
 PAGES = ["/", "/summary", "/status", "/metrics", "/events", "/kafka/users", *(f"/console/{view}" for view in ("overview", "topics", "keyspaces"))]
 

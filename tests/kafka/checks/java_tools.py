@@ -10,7 +10,7 @@ from checks.rig import Brokers, Rig, attempt, contains, equal, eventually, run, 
 from cluster import require
 from tools import java_tool, kafka_version
 
-CONFIGS = "kafka.admin.ConfigCommand"
+CONFIGS = "ConfigCommand"
 CONSUMER = "org.apache.kafka.tools.consumer.ConsoleConsumer"
 GROUPS = "org.apache.kafka.tools.consumer.group.ConsumerGroupCommand"
 REASSIGN = "org.apache.kafka.tools.reassign.ReassignPartitionsCommand"

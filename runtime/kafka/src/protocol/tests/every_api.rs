@@ -173,11 +173,11 @@ fn read_and_rewrite<M: Decodable + Encodable>(body: &Bytes, version: i16, case: 
 /// The reference has more fields, so our printed lines must be among its lines, in order. Fields
 /// that the version lacks are printed too, which compares their defaults.
 fn assert_same_fields(ours: &dyn Debug, theirs: &dyn Debug, case: &str) {
-    let theirs = format!("{theirs:#?}");
+    // Kafka has renamed this field in some requests.
+    let printed = |message: &dyn Debug| format!("{message:#?}").replace("_or_member_epoch", "");
+    let (ours, theirs) = (printed(ours), printed(theirs));
     let mut lines = theirs.lines().map(with_plain_numbers);
-    let ours = format!("{ours:#?}");
-    // This field is of a version that the reference does not know.
-    for line in ours.lines().filter(|line| !line.contains("is_cordoned")).map(with_plain_numbers) {
+    for line in ours.lines().map(with_plain_numbers) {
         assert!(lines.any(|other| other == line), "{case}: no `{line}` in {theirs}");
     }
 }

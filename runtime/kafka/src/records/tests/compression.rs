@@ -24,6 +24,8 @@ fn raw_snappy(payload: &[u8]) -> Vec<u8> {
 fn lz4(info: FrameInfo) -> Vec<u8> {
     let mut encoder = FrameEncoder::with_frame_info(info, Vec::new());
     encoder.write_all(&payload(RECORDS)).unwrap();
+    // Or `finish` adds the content's size to the header.
+    encoder.flush().unwrap();
     encoder.finish().unwrap()
 }
 
