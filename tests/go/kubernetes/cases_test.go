@@ -2,6 +2,7 @@ package kubernetes
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"path"
@@ -53,7 +54,6 @@ func objectCases() []testCase {
 	return []testCase{
 		plain(suite.RunTestCreateWithTTL),
 		plain(suite.RunTestCreateWithKeyExist),
-		plain(suite.RunTestGet),
 		plain(suite.RunTestKeySchema),
 		plain(suite.RunTestUnconditionalDelete),
 		plain(suite.RunTestConditionalDelete),
@@ -70,6 +70,18 @@ func objectCases() []testCase {
 		plain(suite.RunTestGuaranteedUpdateWithSuggestionAndConflict),
 		plain(suite.RunTestGuaranteedUpdateChecksStoredData),
 		plain(suite.RunTestTransformationFailure),
+		{"Get", nil, func(ctx context.Context, t *testing.T, s *store) {
+			suite.RunTestGet(ctx, t, s, s.nextRevision)
+		}},
+		{"OptimisticConcurrency", nil, func(ctx context.Context, t *testing.T, s *store) {
+			suite.RunTestOptimisticConcurrency(ctx, t, s, false, s.lists)
+		}},
+		{"DeleteOnce", nil, func(ctx context.Context, t *testing.T, s *store) {
+			suite.RunTestDeleteOnce(ctx, t, s, "", s.codec)
+		}},
+		{"UpdateOnce", nil, func(ctx context.Context, t *testing.T, s *store) {
+			suite.RunTestUpdateOnce(ctx, t, s, "", s.codec)
+		}},
 		{"Create", nil, func(ctx context.Context, t *testing.T, s *store) {
 			suite.RunTestCreate(ctx, t, s, s.checkStored)
 		}},
@@ -151,10 +163,26 @@ func watchCases() []testCase {
 		plain(suite.RunTestWatchError),
 		plain(suite.RunTestWatchContextCancel),
 		plain(suite.RunTestWatcherTimeout),
-		plain(suite.RunTestWatchDeleteEventObjectHaveLatestRV),
 		plain(suite.RunTestWatchInitializationSignal),
 		plain(suite.RunSendInitialEventsBackwardCompatibility),
 		plain(suite.RunWatchErrorIsBlockingFurtherEvents),
+		{"WatchDeleteEventObjectHaveLatestRV", nil, func(ctx context.Context, t *testing.T, s *store) {
+			suite.RunTestWatchDeleteEventObjectHaveLatestRV(ctx, t, s, true, false, nil)
+		}},
+		{"WatchWithoutPrevKV", nil, func(ctx context.Context, t *testing.T, s *store) {
+			suite.RunTestWatchDeleteEventObjectHaveLatestRV(ctx, t, s, true, true, nil)
+		}},
+		{"WatchWithoutPrevKVReverseError", nil, func(ctx context.Context, t *testing.T, s *store) {
+			refusal := errors.New("no key is valid")
+			s.reverseKey = func(string) (string, string, error) { return "", "", refusal }
+			suite.RunTestWatchWithoutPrevKVReverseError(ctx, t, s, refusal)
+		}},
+		{"WatchMultiKeyTransaction", nil, func(ctx context.Context, t *testing.T, s *store) {
+			suite.RunTestWatchMultiKeyTransaction(ctx, t, s, s.client)
+		}},
+		{"WatchResync", nil, func(ctx context.Context, t *testing.T, s *store) {
+			suite.RunTestWatchResync(ctx, t, s, false, false, s.compact, nil, nil)
+		}},
 		{"WatchFromZero", nil, func(ctx context.Context, t *testing.T, s *store) {
 			suite.RunTestWatchFromZero(ctx, t, s, s.compact)
 		}},

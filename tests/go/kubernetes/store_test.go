@@ -33,6 +33,8 @@ type store struct {
 	codec       *breakableCodec
 	prefixer    *suite.PrefixTransformer
 	transformer *swappableTransformer
+	// reverseKey gives the name and namespace of a key, for watches that do not ask for the previous value.
+	reverseKey storage.ReverseKeyFunc
 }
 
 func newStore(t *testing.T, config clientv3.Config) *store {
@@ -45,6 +47,7 @@ func newStore(t *testing.T, config clientv3.Config) *store {
 	client.Kubernetes, client.KV = s.lists, s.reads
 	s.prefixer = suite.NewPrefixTransformer([]byte(valuePrefix), false)
 	s.transformer = &swappableTransformer{current: s.prefixer}
+	s.reverseKey = suite.PodReverseKeyFunc(keyPrefix, true)
 
 	// This global remembers which calls a server lacks. One test must not decide that for the next.
 	feature.DefaultFeatureSupportChecker = feature.NewDefaultFeatureSupportChecker()
@@ -57,11 +60,16 @@ func newStore(t *testing.T, config clientv3.Config) *store {
 	versioner := storage.APIObjectVersioner{}
 	inner, err := etcd3.New(client, compactor, s.codec,
 		func() runtime.Object { return &example.Pod{} }, func() runtime.Object { return &example.PodList{} },
+		func(key string) (string, string, error) { return s.reverseKey(key) },
 		"", keyPrefix, pods, s.transformer, leases, etcd3.NewDefaultDecoder(s.codec, versioner), versioner)
 	must(t, err)
 	t.Cleanup(inner.Close)
 	s.Interface = inner
 	return s
+}
+
+func (s *store) UnderlyingStorage() storage.Interface {
+	return s.Interface
 }
 
 func podCodec(t *testing.T) runtime.Codec {
