@@ -126,9 +126,14 @@ impl PartitionMachine {
         Append { roll, header, batch, mode, ticket }: Append<'_>,
     ) -> Result<Outcome, ApplyError> {
         let lost_until = if mode.skips_lost { self.lost_until } else { 0 };
+        let is_at = |state: &dyn State, offset| {
+            Index { state, head: &self.head, closed: &self.closed }
+                .has_batch(offset, (&header, batch))
+        };
         let arrival = Arrival {
             may_be_first: mode.may_be_first,
             lost_until,
+            is_at: &is_at,
             now_ms: at.time_ms,
             number: ticket.as_ref().map(|it| it.number),
             objection: self.objection(&header, ticket.as_ref()),

@@ -279,6 +279,32 @@ fn a_producer_may_skip_the_batches_that_a_restore_has_lost_but_no_others() {
     );
 }
 
+/// Goal: a producer loses no batch in a restored copy of its topic, where it begins at sequence 0 again.
+#[test]
+fn after_a_restore_only_the_same_records_are_a_duplicate() {
+    let produce = |log: &mut Log, sequence, value: &[u8], append_time| {
+        let batch = batch(Some((7, 0, sequence)), &[(1, value)]);
+        let batch = crate::records::with_append_time(batch, append_time);
+        let mode = AppendMode { skips_lost: true, ..RELEASED };
+        log.apply(&NEVER.append(&batch, mode)).map(|it| it.base_offset)
+    };
+    // The row has the first batch, or has dropped it.
+    for old_batches in [3, 20] {
+        let mut log = Log::new();
+        for sequence in 0..old_batches {
+            produce(&mut log, sequence, b"old", 1).unwrap();
+        }
+        log.restore(5_000);
+        let last = old_batches - 1;
+        assert_eq!(produce(&mut log, last, b"old", 2), Ok(last.into()));
+        assert_eq!(produce(&mut log, last, b"new", 1), Err(ErrorCode::UNKNOWN_PRODUCER_ID));
+        assert_eq!(
+            [0, 0, 1, 2, 1, 3].map(|sequence| produce(&mut log, sequence, b"new", 1)),
+            [5_000, 5_000, 5_001, 5_002, 5_001, 5_003].map(Ok)
+        );
+    }
+}
+
 #[test]
 fn a_hold_stops_retention_by_age_and_by_size() {
     let stored =
