@@ -10,7 +10,7 @@ use polyraft_service::cluster::maintenance::ComparisonReport;
 use polyraft_service::cluster::wording;
 
 use super::lines;
-use super::transactions::MAY_BE_TORN;
+use super::transactions::{MAY_BE_TORN, is_partition};
 use crate::admin_client::{self, Authorized};
 use crate::commands::client::admin_args::{print, sentences, tell};
 use crate::commands::client::change_args::{agree, is_terminal};
@@ -134,7 +134,7 @@ pub(crate) async fn replace(
             [] => "it has no other replica".to_owned(),
             nodes => format!("it is deleted on {}, and copied anew", wording::nodes(nodes)),
         };
-        let note = if accept_data_loss && group.title.contains('/') { MAY_BE_TORN } else { "" };
+        let note = if accept_data_loss && is_partition(&group.title) { MAY_BE_TORN } else { "" };
         return print(&format!("{name:?} goes on from node {from}; {others}\n{note}"));
     }
     let node = node.expect("clap requires --node or --from");

@@ -160,7 +160,7 @@ fn described(plan: &RecoveryPlan) -> String {
             "it is not named, and stays down, but its data on the dead nodes is GIVEN UP too";
         let _ = writeln!(notes, "{}: {what}", title.escape_debug());
     }
-    if plan.groups.iter().any(|it| it.title.contains('/')) {
+    if plan.groups.iter().any(|it| super::transactions::is_partition(&it.title)) {
         notes += super::transactions::MAY_BE_TORN;
     }
     let dead = match Vec::from_iter(plan.dead.keys().copied()) {

@@ -14,6 +14,11 @@ use crate::commands::error::CommandError;
 pub(super) const MAY_BE_TORN: &str =
     "a Kafka transaction that has written to one of these partitions may be torn\n";
 
+/// Only a partition's title has a slash.
+pub(super) fn is_partition(title: &str) -> bool {
+    title.contains('/')
+}
+
 /// The kind of each of Kafka's groups, by title.
 type Kinds<'a> = BTreeMap<&'a str, &'a str>;
 
@@ -23,7 +28,7 @@ pub(super) async fn warn_after(remote: &Remote, done: &Restored) -> Result<(), C
     let is_whole = is_all_restored && groups.iter().all(|it| it.is_at_moment);
     let may_lack_coordinators = !is_of_all_groups && *cluster_version >= WITH_TRANSACTIONS;
     let saved = kinds(groups);
-    let has_partitions = done.restored.iter().chain(&done.skipped).any(|title| title.contains('/'));
+    let has_partitions = done.restored.iter().chain(&done.skipped).any(|title| is_partition(title));
     if saved.is_empty() || !has_partitions {
         return Ok(());
     }
