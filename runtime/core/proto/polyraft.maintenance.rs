@@ -438,6 +438,9 @@ pub struct Restored {
     /// of the state machine; from cluster version 14 on
     #[prost(uint32, tag = "4")]
     pub required_version: u32,
+    /// from cluster version 16 on
+    #[prost(bool, tag = "5")]
+    pub is_from_backup: bool,
 }
 /// The entry that a pass shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

@@ -311,7 +311,7 @@ async fn a_topic_returns_under_another_name_and_in_place_of_a_new_one() {
             kept <= restore.kept_upto && restore.kept_upto < restore.resumed_after,
             "{restore:?}"
         );
-        assert!(restore.resumed_after < next, "{restore:?}");
+        assert!(restore.resumed_after < next && restore.is_from_backup, "{restore:?}");
     }
     cluster.stop().await;
 }

@@ -124,7 +124,8 @@ impl Sink {
             let registry = parts.registry_view().newest().unwrap_or_default();
             let Jump { cut, row, .. } =
                 Jump::new((cut.applied, cut.term), voter, now_ms, Bytes::new())
-                    .requiring(registry.required_version(group));
+                    .requiring(registry.required_version(group))
+                    .of_backup(registry.version());
             let mark = Chunk { rows: vec![(row.0, Some(row.1))], ..Chunk::default() };
             keep(parts, (group, replica), Some(mark)).await?;
 

@@ -64,17 +64,19 @@ pub struct Gap {
     kept_upto: u64,
     #[prost(uint64, tag = "2")]
     resumed_after: u64,
+    #[prost(bool, tag = "3")]
+    is_from_backup: bool,
 }
 
 impl From<Gap> for Restore {
-    fn from(gap: Gap) -> Self {
-        Self::new(LogIndex::new(gap.kept_upto), LogIndex::new(gap.resumed_after))
+    fn from(Gap { kept_upto, resumed_after, is_from_backup }: Gap) -> Self {
+        Self { is_from_backup, ..Self::new(LogIndex::new(kept_upto), LogIndex::new(resumed_after)) }
     }
 }
 
 impl From<Restore> for Gap {
-    fn from(restore: Restore) -> Self {
-        Self { kept_upto: restore.kept_upto.get(), resumed_after: restore.resumed_after.get() }
+    fn from(Restore { kept_upto, resumed_after, is_from_backup }: Restore) -> Self {
+        Self { kept_upto: kept_upto.get(), resumed_after: resumed_after.get(), is_from_backup }
     }
 }
 
@@ -101,6 +103,9 @@ pub(super) struct Feed {
     /// The value of `missed` before a restore raised it for release 0.1.2, which does not know `earlier`.
     #[prost(uint64, tag = "7")]
     missed_before: u64,
+    /// Of the last restore.
+    #[prost(bool, tag = "8")]
+    is_from_backup: bool,
 }
 
 impl Feed {
@@ -140,8 +145,8 @@ impl Feed {
         rows::put(state, &rows::key(Kind::Feed, &[]), self)
     }
 
-    /// The log has jumped from the entry `from` to `to`.
-    pub fn lose(&mut self, state: &mut dyn State, from: u64, to: u64) -> Result<(), StateError> {
+    /// The log has jumped.
+    pub fn lose(&mut self, state: &mut dyn State, restore: Restore) -> Result<(), StateError> {
         if self.resumed_after > 0 {
             (self.missed_before, self.missed) =
                 (self.missed_beside_gaps(), self.missed.max(self.resumed_after));
@@ -151,7 +156,9 @@ impl Feed {
             // Readers between the two oldest begin anew, although they have lost nothing.
             self.earlier[0].resumed_after = self.earlier.remove(1).resumed_after;
         }
-        (self.kept_upto, self.resumed_after) = (from, to);
+        let Gap { kept_upto, resumed_after, is_from_backup } = restore.into();
+        (self.kept_upto, self.resumed_after) = (kept_upto, resumed_after);
+        self.is_from_backup = is_from_backup;
         rows::put(state, &rows::key(Kind::Feed, &[]), self)
     }
 
@@ -161,8 +168,8 @@ impl Feed {
     }
 
     pub fn last_restore(&self) -> Option<Restore> {
-        let Self { kept_upto, resumed_after, .. } = *self;
-        (resumed_after > 0).then(|| Gap { kept_upto, resumed_after }.into())
+        let Self { kept_upto, resumed_after, is_from_backup, .. } = *self;
+        (resumed_after > 0).then(|| Gap { kept_upto, resumed_after, is_from_backup }.into())
     }
 
     /// `untold` is a restore after which no entry was applied yet.

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::apply::rows::{self, Kind};
+use crate::cluster::cluster_version::WITH_RESTORE_SOURCE;
 use crate::entry::{Configuration, Member};
 use crate::ids::{LogIndex, Term};
 use crate::maintenance::proto::Restored;
@@ -55,17 +56,27 @@ impl Jump {
         let (applied, term) = (LogIndex::new(applied), Term::new(term));
         let index = if Mutation::OldMembersKept.is_on() { LogIndex::ZERO } else { applied };
         let configuration = Configuration { index, ..Configuration::initial(vec![voter]) };
-        let mark = Restored { from: from.get(), time_ms, command, required_version: 0 };
+        let mark = Restored { from: from.get(), time_ms, command, ..Restored::default() };
         let row = (Self::mark_key(), mark.encode_to_vec().into());
         Self { from, cut: Cut { applied, term, configuration }, row }
     }
 
     /// The state also gets this [required version](super::required_version), unless it has a higher one.
     #[must_use]
-    pub fn requiring(mut self, required_version: u32) -> Self {
+    pub fn requiring(self, required_version: u32) -> Self {
+        self.marked(&Restored { required_version, ..Restored::default() })
+    }
+
+    /// The machine learns that its state is from a backup, if this cluster version allows that.
+    #[must_use]
+    pub fn of_backup(self, cluster_version: u32) -> Self {
+        let is_from_backup = cluster_version >= WITH_RESTORE_SOURCE;
+        self.marked(&Restored { is_from_backup, ..Restored::default() })
+    }
+
+    fn marked(mut self, added: &Restored) -> Self {
         // Protobuf merges messages that follow each other.
-        let added = Restored { required_version, ..Restored::default() }.encode_to_vec();
-        self.row.1 = [&self.row.1[..], &added].concat().into();
+        self.row.1 = [&self.row.1[..], &added.encode_to_vec()].concat().into();
         self
     }
 }

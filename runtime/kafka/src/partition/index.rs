@@ -1,12 +1,10 @@
-//! A partition's queries: where an offset, a time or a leader epoch is in the log. They read rows; only [`Index::has_batch`] reads a file.
+//! A partition's queries: where an offset, a time or a leader epoch is in the log. They read rows, and no file.
 
 use polyraft::{ApplyError, State};
 use prost::Message;
 
 use super::cleaning::Closed;
-use super::headers;
-use super::rows::{EPOCHS, EpochRow, Head, INDEX, INDEX_INTERVAL_BYTES, IndexRow, Segment};
-use crate::records::{BatchHeader, HEADER_BYTES};
+use super::rows::{EPOCHS, EpochRow, Head, INDEX, IndexRow, Segment};
 
 /// The first bytes of other queries, with which no [`Query`] begins.
 pub const ABORTS_QUERY: u8 = 0;
@@ -124,25 +122,6 @@ impl Index<'_> {
 
     pub fn segments_from(&self, offset: i64) -> impl Iterator<Item = &Segment> {
         self.closed.from(offset).chain(self.head.active.iter().filter(move |it| it.end > offset))
-    }
-
-    /// Whether the batch at `offset` has the records of this one. Of a very large batch only the beginning is compared.
-    pub fn has_batch(
-        &self,
-        offset: i64,
-        (header, batch): (&BatchHeader, &[u8]),
-    ) -> Result<bool, ApplyError> {
-        let Some(Place { segment, position, .. }) = self.place(offset, None)? else {
-            return Ok(false);
-        };
-        let bytes_max = INDEX_INTERVAL_BYTES as usize + batch.len();
-        let data = self.state.read_file(segment.file(), position, bytes_max)?.unwrap_or_default();
-        // The rest of the header may differ: a retry gets another append time.
-        Ok(headers(&data).any(|(at, stored)| {
-            (stored.base_offset, stored.bytes, stored.first_timestamp)
-                == (offset, header.bytes, header.first_timestamp)
-                && data[at..].iter().zip(batch).skip(HEADER_BYTES).all(|(old, new)| old == new)
-        }))
     }
 
     fn place(&self, offset: i64, timestamp: Option<i64>) -> Result<Option<Place>, ApplyError> {

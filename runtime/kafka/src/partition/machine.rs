@@ -126,14 +126,9 @@ impl PartitionMachine {
         Append { roll, header, batch, mode, ticket }: Append<'_>,
     ) -> Result<Outcome, ApplyError> {
         let lost_until = if mode.skips_lost { self.lost_until } else { 0 };
-        let is_at = |state: &dyn State, offset| {
-            Index { state, head: &self.head, closed: &self.closed }
-                .has_batch(offset, (&header, batch))
-        };
         let arrival = Arrival {
             may_be_first: mode.may_be_first,
             lost_until,
-            is_at: &is_at,
             now_ms: at.time_ms,
             number: ticket.as_ref().map(|it| it.number),
             objection: self.objection(&header, ticket.as_ref()),
@@ -319,8 +314,16 @@ impl StateMachine for PartitionMachine {
         Ok(if outcome.error == 0 { Response::Accepted(body) } else { Response::Rejected(body) })
     }
 
-    fn after_restore(&mut self, _: &mut dyn State, at: &ApplyContext) -> Result<(), ApplyError> {
+    fn after_restore(
+        &mut self,
+        state: &mut dyn State,
+        at: &ApplyContext,
+    ) -> Result<(), ApplyError> {
         self.lost_until = at.index.prev().get() as i64;
+        if state.last_restore().is_some_and(|it| it.is_from_backup) {
+            self.head.restored_until = self.head.end;
+            self.store_head(state)?;
+        }
         self.publish();
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! Idempotent producers: each has a row with its epoch and its last five batches.
 //!
 //! Promise: a batch is appended once, and only after its predecessor, however often it is sent and to whichever leader.
+//! That does not hold across a restore from a backup, after which all producers count as new.
 //! Not here: when a producer may begin at another sequence than 0 (`first_batches`).
 //! Source: KIP-98, KIP-360.
 
@@ -78,8 +79,6 @@ pub struct Arrival<'a> {
     pub may_be_first: bool,
     /// A restore or a recovery may have lost batches below this offset.
     pub lost_until: i64,
-    /// Whether the log has its records at an offset. It reads a file.
-    pub is_at: &'a dyn Fn(&dyn State, i64) -> Result<bool, ApplyError>,
     pub now_ms: u64,
     /// Of its transaction.
     pub number: Option<u64>,
@@ -99,7 +98,7 @@ pub fn admit(
     state: &mut dyn State,
     head: &mut Head,
     header: &BatchHeader,
-    Arrival { may_be_first, lost_until, is_at, now_ms, number, objection, tail }: Arrival<'_>,
+    Arrival { may_be_first, lost_until, now_ms, number, objection, tail }: Arrival<'_>,
 ) -> Result<Verdict, ApplyError> {
     if header.producer_id < 0 {
         return Ok(Verdict::Append);
@@ -111,21 +110,15 @@ pub fn admit(
     // Any writer of the topic could send it, and the producer's own batch would then count as its duplicate.
     let is_foreign = number.is_none() && known.as_ref().is_some_and(|it| it.ended > 0);
     let objection = objection.or(is_foreign.then_some(ErrorCode::INVALID_TXN_STATE));
-    let as_new = match header.base_sequence == 0 || may_be_first {
-        true => Verdict::Append,
-        false => Verdict::Refuse(ErrorCode::UNKNOWN_PRODUCER_ID),
-    };
-    let verdict = match &mut known {
+    let is_forgotten = known.as_mut().is_some_and(|it| it.forget_restored(header, head));
+    let verdict = match &known {
         Some(producer)
-            if producer.has_begun_again(header, lost_until, |at| is_at(state, at))? =>
+            if !is_forgotten && !producer.may_have_lost_predecessor(header, lost_until) =>
         {
-            producer.batches.clear();
-            as_new
-        }
-        Some(producer) if !producer.may_have_lost_predecessor(header, lost_until) => {
             producer.judge(header)
         }
-        _ => as_new,
+        _ if header.base_sequence == 0 || may_be_first => Verdict::Append,
+        _ => Verdict::Refuse(ErrorCode::UNKNOWN_PRODUCER_ID),
     };
     let has_ended = number.zip(known.as_ref()).is_some_and(|(number, it)| number <= it.ended)
         && !Mutation::NumberUnchecked.is_on();
@@ -220,6 +213,17 @@ impl Producer {
         self.batches.last().map(|it| (it.next_sequence().wrapping_sub(1) & i32::MAX, it.timestamp))
     }
 
+    /// Drops its batches if they have come from a backup, unless the new batch is of an earlier epoch. The producer then counts as new.
+    /// It may well begin at 0 again: to a client, a topic that was restored under another name or after its deletion is a new one.
+    fn forget_restored(&mut self, header: &BatchHeader, head: &Head) -> bool {
+        let forgets = i32::from(header.producer_epoch) >= self.epoch
+            && self.batches.last().is_some_and(|it| it.base_offset < head.restored_until);
+        if forgets {
+            self.batches.clear();
+        }
+        forgets
+    }
+
     /// Whether this row is older than a restore, and the batch is ahead of it. The producer then counts as new: it cannot send
     /// acknowledged batches again, and a sequence error would stop librdkafka for good.
     fn may_have_lost_predecessor(&self, header: &BatchHeader, lost_until: i64) -> bool {
@@ -229,24 +233,6 @@ impl Producer {
         let epoch = i32::from(header.producer_epoch);
         let skipped = header.base_sequence.wrapping_sub(last.next_sequence()) & i32::MAX;
         epoch > self.epoch || epoch == self.epoch && (1..i32::MAX / 2).contains(&skipped)
-    }
-
-    /// Whether this row is older than a restore, and the producer has forgotten its batches. For a client, a topic that was restored
-    /// under another name or after its deletion is a new one. So equal sequences do not make a duplicate there; equal records do.
-    fn has_begun_again(
-        &self,
-        header: &BatchHeader,
-        lost_until: i64,
-        is_at: impl FnOnce(i64) -> Result<bool, ApplyError>,
-    ) -> Result<bool, ApplyError> {
-        if self.batches.last().is_none_or(|it| it.base_offset >= lost_until) {
-            return Ok(false);
-        }
-        Ok(match self.judge(header) {
-            Verdict::Duplicate(batch) => !is_at(batch.base_offset)?,
-            Verdict::Refuse(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER) => header.base_sequence == 0,
-            _ => false,
-        })
     }
 
     fn judge(&self, header: &BatchHeader) -> Verdict {

@@ -63,6 +63,9 @@ pub struct Head {
     /// The offset behind the last marker that has aborted records.
     #[prost(int64, tag = "8")]
     pub aborts_end: i64,
+    /// Batches below this offset have come from a backup.
+    #[prost(int64, tag = "9")]
+    pub restored_until: i64,
 }
 
 /// A file of at least one batch.

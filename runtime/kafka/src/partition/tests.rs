@@ -281,27 +281,35 @@ fn a_producer_may_skip_the_batches_that_a_restore_has_lost_but_no_others() {
 
 /// Goal: a producer loses no batch in a restored copy of its topic, where it begins at sequence 0 again.
 #[test]
-fn after_a_restore_only_the_same_records_are_a_duplicate() {
-    let produce = |log: &mut Log, sequence, value: &[u8], append_time| {
-        let batch = batch(Some((7, 0, sequence)), &[(1, value)]);
-        let batch = crate::records::with_append_time(batch, append_time);
+fn producers_count_as_new_after_a_backup_is_restored_but_not_after_a_recovery() {
+    let produce = |log: &mut Log, epoch, sequence| {
+        let batch = batch(Some((7, epoch, sequence)), &[(1, &b"x"[..])]);
         let mode = AppendMode { skips_lost: true, ..RELEASED };
         log.apply(&NEVER.append(&batch, mode)).map(|it| it.base_offset)
+    };
+    let resume = |log: &mut Log, after, is_from_backup| {
+        let mut restore = polyraft::Restore::new(LogIndex::new(1), LogIndex::new(after));
+        restore.is_from_backup = is_from_backup;
+        log.state.set_last_restore(restore);
+        log.restore(after);
+        log.reopen();
     };
     // The row has the first batch, or has dropped it.
     for old_batches in [3, 20] {
         let mut log = Log::new();
         for sequence in 0..old_batches {
-            produce(&mut log, sequence, b"old", 1).unwrap();
+            produce(&mut log, 1, sequence).unwrap();
         }
-        log.restore(5_000);
-        let last = old_batches - 1;
-        assert_eq!(produce(&mut log, last, b"old", 2), Ok(last.into()));
-        assert_eq!(produce(&mut log, last, b"new", 1), Err(ErrorCode::UNKNOWN_PRODUCER_ID));
-        assert_eq!(
-            [0, 0, 1, 2, 1, 3].map(|sequence| produce(&mut log, sequence, b"new", 1)),
-            [5_000, 5_000, 5_001, 5_002, 5_001, 5_003].map(Ok)
-        );
+        resume(&mut log, 5_000, true);
+        resume(&mut log, 6_000, false);
+        assert_eq!(produce(&mut log, 0, 0), Err(ErrorCode::INVALID_PRODUCER_EPOCH));
+        for overtaking in [old_batches - 1, old_batches] {
+            assert_eq!(produce(&mut log, 1, overtaking), Err(ErrorCode::UNKNOWN_PRODUCER_ID));
+        }
+        let offsets = [0, 0, 1, 2, 1].map(|sequence| produce(&mut log, 1, sequence));
+        assert_eq!(offsets, [6_000, 6_000, 6_001, 6_002, 6_001].map(Ok));
+        resume(&mut log, 7_000, false);
+        assert_eq!([0, 3].map(|sequence| produce(&mut log, 1, sequence)), [Ok(6_000), Ok(7_000)]);
     }
 }
 

@@ -61,6 +61,11 @@ impl MemoryState {
     pub fn emitted(&self) -> &[Bytes] {
         &self.emitted
     }
+
+    /// Sets what [`State::last_restore`] answers, for a test that calls `after_restore` itself.
+    pub fn set_last_restore(&mut self, restore: Restore) {
+        self.last_restore = Some(restore);
+    }
 }
 
 impl State for MemoryState {

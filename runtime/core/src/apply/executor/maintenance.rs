@@ -34,6 +34,14 @@ pub(super) struct Pending {
     jobs: Vec<(LogIndex, Job)>,
 }
 
+fn restore_of(mark: &Restored, resumed_after: LogIndex) -> Restore {
+    Restore {
+        kept_upto: LogIndex::new(mark.from),
+        resumed_after,
+        is_from_backup: mark.is_from_backup,
+    }
+}
+
 impl Executor {
     /// Reads the mark of a restored state, and moves a machine's own storage over the jump. Returns whether there is a mark.
     pub(super) fn open_restored(&mut self) -> Result<bool, ApplyFault> {
@@ -57,18 +65,18 @@ impl Executor {
     /// The restore that the next entry will tell the machine of.
     pub(super) fn untold_restore(&self) -> Option<Restore> {
         let mark = self.pending.as_ref()?.restored.as_ref()?;
-        Some(Restore::new(LogIndex::new(mark.from), self.applied()))
+        Some(restore_of(mark, self.applied()))
     }
 
     /// Tells the machine that its state was restored, if this is the first entry since.
     #[cold]
     pub(super) fn before_entry(&mut self, entry: &LogEntry) -> Result<(), ApplyFault> {
         let mark = self.pending.as_mut().and_then(|pending| pending.restored.take());
-        let Some(Restored { from, time_ms, command, required_version }) = mark else {
-            return Ok(());
-        };
+        let Some(mark) = mark else { return Ok(()) };
+        let restore = restore_of(&mark, entry.index.prev());
+        let Restored { time_ms, command, required_version, .. } = mark;
         self.advance_time(time_ms);
-        self.state.last_restore = Some(Restore::new(LogIndex::new(from), entry.index.prev()));
+        self.state.last_restore = Some(restore);
         let (group, time_ms, index, term) = (self.group, self.time_ms, entry.index, entry.term);
         let at = ApplyContext { group, index, term, sub_index: 0, time_ms };
         // Every cluster that restores has long keys, and imported rows may need them.
@@ -85,7 +93,7 @@ impl Executor {
             told?.map_err(ApplyFault::Machine)?;
         }
         self.state.reserved(|state| {
-            self.feed.lose(state, from, index.prev().get())?;
+            self.feed.lose(state, restore)?;
             required_version::raise(state, required_version)?;
             state.delete(&rows::key(Kind::Restored, &[]))
         })?;
