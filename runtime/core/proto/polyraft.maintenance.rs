@@ -440,7 +440,7 @@ pub struct Restored {
     pub required_version: u32,
     /// from cluster version 16 on
     #[prost(bool, tag = "5")]
-    pub is_from_backup: bool,
+    pub is_of_other_group: bool,
 }
 /// The entry that a pass shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

@@ -819,6 +819,9 @@ pub struct Layout {
     /// for each of the kinds, the highest that any group has required
     #[prost(uint32, repeated, tag = "14")]
     pub kind_versions: ::prost::alloc::vec::Vec<u32>,
+    /// that backup was taken of this very group; from cluster version 16 on
+    #[prost(bool, tag = "15")]
+    pub is_own_source: bool,
 }
 /// A restore whose caller has not reported its end.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -24,6 +24,8 @@ pub enum Mutation {
     DuplicatesAppended,
     /// After a restore or a recovery, a partition gives the lost offsets to new records.
     LostOffsetsReused,
+    /// Kafka: a topic that is restored after its deletion keeps its producers' sequences.
+    OtherSequencesKept,
     /// Kafka: a batch gets its node's time, whatever those before it have.
     AppendTimeFalls,
     /// Kafka: a member of an earlier generation may commit offsets.

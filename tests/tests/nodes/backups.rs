@@ -268,6 +268,7 @@ async fn the_kept_side_of_two_recoveries_takes_the_other_back() {
         });
         node.recover(&plan.await.unwrap()).await.unwrap();
         write(node, "jobs", id.to_string()).await;
+        assert!(!is_of_other_group(node).await);
         node.stop().await;
     }
     cluster.restart(2).await.unwrap();
@@ -311,9 +312,36 @@ async fn a_topic_returns_under_another_name_and_in_place_of_a_new_one() {
             kept <= restore.kept_upto && restore.kept_upto < restore.resumed_after,
             "{restore:?}"
         );
-        assert!(restore.resumed_after < next && restore.is_from_backup, "{restore:?}");
+        assert!(restore.resumed_after < next && restore.is_of_other_group, "{restore:?}");
     }
     cluster.stop().await;
+}
+
+async fn is_of_other_group(node: &Node) -> bool {
+    group(node, "jobs")
+        .await
+        .last_restore()
+        .await
+        .unwrap()
+        .expect("it was restored")
+        .is_of_other_group
+}
+
+/// Goal: a machine keeps what it knows of its clients only if they have seen no other group of that name, however often it is restored.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_machine_learns_whether_its_backup_was_another_groups() {
+    let (own, other, dir) = (start(1).await, start(1).await, tempfile::tempdir().unwrap());
+    write(own.node(1), "jobs", "a").await;
+    own.node(1).backup(&dir, BackupOptions::default()).await.unwrap();
+    for (cluster, is_other) in [(own, false), (other, true)] {
+        for _ in 0..2 {
+            let node = cluster.node(1);
+            node.restore(&dir, restoring(|it| it.replace = true)).await.unwrap();
+            write(node, "jobs", "b").await;
+            assert_eq!(is_of_other_group(node).await, is_other);
+        }
+        cluster.stop().await;
+    }
 }
 
 /// Drops a restore when it reaches this stage.

@@ -208,7 +208,8 @@ fn kafkas_clients_lose_nothing_and_go_on() {
 
 #[test]
 fn compaction_keeps_the_last_value_of_each_key() {
-    assert_holds(Workload::Compaction, 15, &["held up", "reader", "all compacted"]);
+    let needed = ["held up", "reader", "all compacted", "deleted first", "retried after a restore"];
+    assert_holds(Workload::Compaction, 15, &needed);
 }
 
 #[test]

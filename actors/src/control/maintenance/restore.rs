@@ -125,7 +125,7 @@ impl Sink {
             let Jump { cut, row, .. } =
                 Jump::new((cut.applied, cut.term), voter, now_ms, Bytes::new())
                     .requiring(registry.required_version(group))
-                    .of_backup(registry.version());
+                    .of_other_group(registry.is_source_other_group(group));
             let mark = Chunk { rows: vec![(row.0, Some(row.1))], ..Chunk::default() };
             keep(parts, (group, replica), Some(mark)).await?;
 

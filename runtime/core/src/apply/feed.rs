@@ -65,18 +65,21 @@ pub struct Gap {
     #[prost(uint64, tag = "2")]
     resumed_after: u64,
     #[prost(bool, tag = "3")]
-    is_from_backup: bool,
+    is_of_other_group: bool,
 }
 
 impl From<Gap> for Restore {
-    fn from(Gap { kept_upto, resumed_after, is_from_backup }: Gap) -> Self {
-        Self { is_from_backup, ..Self::new(LogIndex::new(kept_upto), LogIndex::new(resumed_after)) }
+    fn from(Gap { kept_upto, resumed_after, is_of_other_group }: Gap) -> Self {
+        Self {
+            is_of_other_group,
+            ..Self::new(LogIndex::new(kept_upto), LogIndex::new(resumed_after))
+        }
     }
 }
 
 impl From<Restore> for Gap {
-    fn from(Restore { kept_upto, resumed_after, is_from_backup }: Restore) -> Self {
-        Self { kept_upto: kept_upto.get(), resumed_after: resumed_after.get(), is_from_backup }
+    fn from(Restore { kept_upto, resumed_after, is_of_other_group }: Restore) -> Self {
+        Self { kept_upto: kept_upto.get(), resumed_after: resumed_after.get(), is_of_other_group }
     }
 }
 
@@ -105,7 +108,7 @@ pub(super) struct Feed {
     missed_before: u64,
     /// Of the last restore.
     #[prost(bool, tag = "8")]
-    is_from_backup: bool,
+    is_of_other_group: bool,
 }
 
 impl Feed {
@@ -156,9 +159,9 @@ impl Feed {
             // Readers between the two oldest begin anew, although they have lost nothing.
             self.earlier[0].resumed_after = self.earlier.remove(1).resumed_after;
         }
-        let Gap { kept_upto, resumed_after, is_from_backup } = restore.into();
-        (self.kept_upto, self.resumed_after) = (kept_upto, resumed_after);
-        self.is_from_backup = is_from_backup;
+        self.kept_upto = restore.kept_upto.get();
+        self.resumed_after = restore.resumed_after.get();
+        self.is_of_other_group = restore.is_of_other_group;
         rows::put(state, &rows::key(Kind::Feed, &[]), self)
     }
 
@@ -168,8 +171,8 @@ impl Feed {
     }
 
     pub fn last_restore(&self) -> Option<Restore> {
-        let Self { kept_upto, resumed_after, is_from_backup, .. } = *self;
-        (resumed_after > 0).then(|| Gap { kept_upto, resumed_after, is_from_backup }.into())
+        let Self { kept_upto, resumed_after, is_of_other_group, .. } = *self;
+        (resumed_after > 0).then(|| Gap { kept_upto, resumed_after, is_of_other_group }.into())
     }
 
     /// `untold` is a restore after which no entry was applied yet.

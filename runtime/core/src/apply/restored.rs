@@ -11,7 +11,6 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::apply::rows::{self, Kind};
-use crate::cluster::cluster_version::WITH_RESTORE_SOURCE;
 use crate::entry::{Configuration, Member};
 use crate::ids::{LogIndex, Term};
 use crate::maintenance::proto::Restored;
@@ -67,11 +66,10 @@ impl Jump {
         self.marked(&Restored { required_version, ..Restored::default() })
     }
 
-    /// The machine learns that its state is from a backup, if this cluster version allows that.
+    /// The machine also learns whether its state [was another group's](crate::ports::Restore::is_of_other_group).
     #[must_use]
-    pub fn of_backup(self, cluster_version: u32) -> Self {
-        let is_from_backup = cluster_version >= WITH_RESTORE_SOURCE;
-        self.marked(&Restored { is_from_backup, ..Restored::default() })
+    pub fn of_other_group(self, is_of_other_group: bool) -> Self {
+        self.marked(&Restored { is_of_other_group, ..Restored::default() })
     }
 
     fn marked(mut self, added: &Restored) -> Self {

@@ -26,7 +26,7 @@
 //! | 13 | backups of one moment, planned removals, topics that grow with the cluster, the jump of Kafka's offsets |
 //! | 14 | the kinds and versions of each node's machines, replicas that differ without a majority |
 //! | 15 | topic ids with a time; Kafka's compacted topics, long commands and defaults for the cluster, and retention that spares what was just written; the renewals of etcd's tokens; encrypted backups |
-//! | 16 | Kafka's transactions; machines learn whether a restore was from a backup |
+//! | 16 | Kafka's transactions; machines learn whether a restored state was another group's |
 //!
 //! Promise: the registry's version never falls. From version 2 on, nodes of versions 0 and 1 neither start on a member's
 //! data directory nor connect. This build does not serve in a cluster of a later version than its own. Release 0.1.2 lacks that
@@ -58,7 +58,7 @@ pub const WITH_MACHINES: u32 = 14;
 pub const WITH_DATED_IDS: u32 = 15;
 /// The version that brought encrypted backups.
 pub const WITH_ENCRYPTED_BACKUPS: u32 = 15;
-/// The version from which a machine can tell a restore from a recovery.
+/// The version from which a machine learns whether a restored state was another group's.
 pub const WITH_RESTORE_SOURCE: u32 = 16;
 /// The newest version that this build supports.
 pub const NEWEST: u32 = 16;

@@ -40,15 +40,16 @@ pub struct Restore {
     pub kept_upto: LogIndex,
     /// The log went on behind this index: about the time in microseconds since the Unix epoch. It rises with each restore.
     pub resumed_after: LogIndex,
-    /// Whether the state came from a backup, and not from the group's own replica. It may then be that of another group, so what it
-    /// knows of clients, such as their sequence numbers, may not be what they know. Always false below cluster version 16.
-    pub is_from_backup: bool,
+    /// Whether the state was another group's: one with another name, of another cluster, or one that was deleted. What it knows of
+    /// clients, such as their sequence numbers, may then not be what they know. False after a recovery, after a restore of the
+    /// group's own backup, and below cluster version 16.
+    pub is_of_other_group: bool,
 }
 
 impl Restore {
-    /// One with these entries, and not from a backup.
+    /// One with these entries, of the group's own state.
     pub fn new(kept_upto: LogIndex, resumed_after: LogIndex) -> Self {
-        Self { kept_upto, resumed_after, is_from_backup: false }
+        Self { kept_upto, resumed_after, is_of_other_group: false }
     }
 }
 

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use polyraft::limits::STATE_FILE_BLOCK_BYTES;
 use polyraft::{ApplyContext, ApplyError, Response, State, StateMachine};
+use polyraft_service::mutation::Mutation;
 use prost::Message;
 
 use super::aborts::AbortsQuery;
@@ -320,9 +321,11 @@ impl StateMachine for PartitionMachine {
         at: &ApplyContext,
     ) -> Result<(), ApplyError> {
         self.lost_until = at.index.prev().get() as i64;
-        if state.last_restore().is_some_and(|it| it.is_from_backup) {
+        if state.last_restore().is_some_and(|it| it.is_of_other_group)
+            && !Mutation::OtherSequencesKept.is_on()
+        {
             self.head.restored_until = self.head.end;
-            self.store_head(state)?;
+            state.put(HEAD, self.head.encode_to_vec().into())?;
         }
         self.publish();
         Ok(())

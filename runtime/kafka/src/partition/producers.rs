@@ -1,7 +1,7 @@
 //! Idempotent producers: each has a row with its epoch and its last five batches.
 //!
 //! Promise: a batch is appended once, and only after its predecessor, however often it is sent and to whichever leader.
-//! That does not hold across a restore from a backup, after which all producers count as new.
+//! In a partition that was restored from another one's backup, all producers count as new.
 //! Not here: when a producer may begin at another sequence than 0 (`first_batches`).
 //! Source: KIP-98, KIP-360.
 
@@ -213,7 +213,7 @@ impl Producer {
         self.batches.last().map(|it| (it.next_sequence().wrapping_sub(1) & i32::MAX, it.timestamp))
     }
 
-    /// Drops its batches if they have come from a backup, unless the new batch is of an earlier epoch. The producer then counts as new.
+    /// Drops its batches if another group has taken them, unless the new batch is of an earlier epoch. The producer then counts as new.
     /// It may well begin at 0 again: to a client, a topic that was restored under another name or after its deletion is a new one.
     fn forget_restored(&mut self, header: &BatchHeader, head: &Head) -> bool {
         let forgets = i32::from(header.producer_epoch) >= self.epoch

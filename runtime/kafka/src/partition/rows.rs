@@ -63,7 +63,7 @@ pub struct Head {
     /// The offset behind the last marker that has aborted records.
     #[prost(int64, tag = "8")]
     pub aborts_end: i64,
-    /// Batches below this offset have come from a backup.
+    /// Batches below this offset have come from the backup of another group.
     #[prost(int64, tag = "9")]
     pub restored_until: i64,
 }

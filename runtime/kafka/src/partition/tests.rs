@@ -281,15 +281,15 @@ fn a_producer_may_skip_the_batches_that_a_restore_has_lost_but_no_others() {
 
 /// Goal: a producer loses no batch in a restored copy of its topic, where it begins at sequence 0 again.
 #[test]
-fn producers_count_as_new_after_a_backup_is_restored_but_not_after_a_recovery() {
+fn producers_count_as_new_only_in_the_state_of_another_group() {
     let produce = |log: &mut Log, epoch, sequence| {
         let batch = batch(Some((7, epoch, sequence)), &[(1, &b"x"[..])]);
         let mode = AppendMode { skips_lost: true, ..RELEASED };
         log.apply(&NEVER.append(&batch, mode)).map(|it| it.base_offset)
     };
-    let resume = |log: &mut Log, after, is_from_backup| {
+    let resume = |log: &mut Log, after, is_of_other_group| {
         let mut restore = polyraft::Restore::new(LogIndex::new(1), LogIndex::new(after));
-        restore.is_from_backup = is_from_backup;
+        restore.is_of_other_group = is_of_other_group;
         log.state.set_last_restore(restore);
         log.restore(after);
         log.reopen();

@@ -53,7 +53,7 @@ pub async fn restore(
     let left_out = history::left_out_partitions(&backup.manifest, &registry);
     let groups = select(&backup, &left_out, &catalogue.cluster, &options)?;
     let present = codec::decode_registry(&present).unwrap_or_default();
-    let restorations = described(&groups, &registry, &options)?;
+    let restorations = described(&groups, (&registry, &present), &options)?;
     let restorations = with_settings(restorations, (&registry, &present), &options);
     check_version(cluster, &backup.manifest, &restorations, &options).await?;
     let may_be_repetition = match options.replace {
@@ -337,12 +337,12 @@ fn is_topic_named(group: &SavedGroup, options: &RestoreOptions) -> bool {
 /// Each group as it is to come back.
 fn described(
     groups: &[SavedGroup],
-    registry: &Registry,
+    (saved, present): (&Registry, &Registry),
     options: &RestoreOptions,
 ) -> Result<Vec<Restoration>, BackupError> {
     let all = groups.iter().map(|group| {
         let plain = Restoration::new(GroupId::new(group.group), group.name.clone(), group.source());
-        plain.as_in(registry)
+        plain.as_in(saved).between(saved, present)
     });
     let Some(name) = &options.rename else { return Ok(all.collect()) };
     let may_be_keyspace =

@@ -159,6 +159,7 @@ impl Sabotage {
         Self::Service(ServiceMutation::IndexedByOwnOffset),
         Self::Service(ServiceMutation::LastBatchDropped),
         Self::Service(ServiceMutation::OldIdReachesNewTopic),
+        Self::Service(ServiceMutation::OtherSequencesKept),
     ];
 
     const OF_TRANSACTIONS: &[Self] = &[

@@ -38,7 +38,7 @@ fn restore_of(mark: &Restored, resumed_after: LogIndex) -> Restore {
     Restore {
         kept_upto: LogIndex::new(mark.from),
         resumed_after,
-        is_from_backup: mark.is_from_backup,
+        is_of_other_group: mark.is_of_other_group,
     }
 }
 

@@ -6,7 +6,9 @@ use super::{
     GroupRecord, KnownTopics, Layout, NodeRecord, NodeState, Placement, REGISTRY_GROUP, Refusal,
     Registry, ReplicaRecord, ReplicaState, Restoration, StoredGroup,
 };
-use crate::cluster::cluster_version::{WITH_BACKUPS, WITH_MACHINES, WITH_MOMENTS};
+use crate::cluster::cluster_version::{
+    WITH_BACKUPS, WITH_MACHINES, WITH_MOMENTS, WITH_RESTORE_SOURCE,
+};
 use crate::cluster::topic::{PartitionName, Topic};
 use crate::entry::Member;
 use crate::ids::{GroupId, NodeId, ReplicaId};
@@ -59,6 +61,12 @@ impl Registry {
         let record = record.filter(|it| it.state != ReplicaState::Retired);
         let is_given_up = replica.get() != 0 && record.is_none();
         (if is_given_up { 0 } else { source }, record.map(|it| Member { replica, node: it.node }))
+    }
+
+    /// [What a group's machine is told](crate::ports::Restore::is_of_other_group) of the backup that it receives.
+    #[doc(hidden)]
+    pub fn is_source_other_group(&self, group: GroupId) -> bool {
+        self.version() >= WITH_RESTORE_SOURCE && !self.layout(group).is_own_source
     }
 
     /// Whether a group of this name can be restored.

@@ -38,6 +38,8 @@ pub(crate) struct Layout {
     pub(crate) is_leader_pinned: bool,
     /// The backup that it was restored from last; else 0.
     pub(crate) source: u64,
+    /// Whether that backup was taken of this very group.
+    pub(crate) is_own_source: bool,
     /// The replica that receives that backup, until the group is settled; else 0.
     pub(crate) seed: ReplicaId,
     /// Of a group on named nodes, once a removal or a restore has left it with fewer; else 0.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::layouts::{Layout, Rule};
 use super::{OpenRestore, Placement, Registry};
-use crate::cluster::cluster_version::{WITH_MACHINES, WITH_MOMENTS};
+use crate::cluster::cluster_version::{WITH_MACHINES, WITH_MOMENTS, WITH_RESTORE_SOURCE};
 use crate::cluster::placement::{Assignment, Spread};
 use crate::cluster::topic::{PartitionName, Topic, TopicId};
 use crate::ids::{GroupId, NodeId, ReplicaId};
@@ -78,11 +78,21 @@ impl Restoration {
         Self { topic, ..self.placed_as(registry, group) }
     }
 
+    /// For a backup with the registry `saved`. It is of the `present` cluster if both have a data directory in common.
+    #[must_use]
+    pub fn between(mut self, saved: &Registry, present: &Registry) -> Self {
+        self.layout.is_own_source = saved.nodes.iter().any(|(id, old)| {
+            old.data != 0 && present.nodes.get(id).is_some_and(|it| it.data == old.data)
+        });
+        self
+    }
+
     fn placed_as(self, registry: &Registry, group: GroupId) -> Self {
         let Some(record) = registry.groups.get(&group) else { return self };
         let (source, none) = (self.layout.source, ReplicaId::new(0));
         let layout = Layout {
             source,
+            is_own_source: self.layout.is_own_source,
             seed: none,
             first_new_learner: none,
             open_restore: None,
@@ -220,6 +230,9 @@ impl Restoration {
         if registry.version() < WITH_MACHINES {
             self.layout.required_version = 0;
         }
+        // A cluster gives no id twice, so a group that was deleted has returned with another one.
+        self.layout.is_own_source &=
+            existing == Some(self.group) && registry.version() >= WITH_RESTORE_SOURCE;
         self.fit_topic(registry);
         match existing {
             Some(group) => self = self.placed_as(registry, group),

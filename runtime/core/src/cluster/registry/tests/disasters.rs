@@ -24,6 +24,26 @@ fn a_restore_retires_every_replica_unless_its_caller_is_behind() {
 }
 
 #[test]
+fn the_origin_of_a_backup_is_neither_stored_nor_told_below_its_cluster_version() {
+    let newest = crate::cluster::cluster_version::WITH_RESTORE_SOURCE;
+    for (version, is_own) in
+        [(newest - 1, true), (newest - 1, false), (newest, true), (newest, false)]
+    {
+        let mut log = bootstrapped(3);
+        log.apply(&Command::RaiseVersion { version, nodes: ids(&[1, 2, 3]) }).unwrap();
+        let group = log.apply(&add("a", on(&[1, 2]))).unwrap().group.unwrap();
+        let nodes = RestoreNodes { running: ids(&[1, 2, 3]), ..RestoreNodes::default() };
+        let saved = if is_own { group } else { group.next() };
+        let restoration = Restoration::new(saved, "a".into(), 7)
+            .between(log.registry(), log.registry())
+            .fitted(log.registry(), &nodes, |_, kept| kept);
+        log.apply(&Command::Restore(Box::new(restoration))).unwrap();
+        assert_eq!(log.registry().layout(group).is_own_source, version == newest && is_own);
+        assert_eq!(log.registry().is_source_other_group(group), version == newest && !is_own);
+    }
+}
+
+#[test]
 fn a_recovery_keeps_a_retired_replica_that_is_the_last() {
     let mut log = bootstrapped(3);
     let group = log.apply(&add("a", on(&[1]))).unwrap().group.unwrap();

@@ -1,7 +1,7 @@
 //! A compacted topic: one writer, and readers that read it from its start again and again.
 //!
-//! Between the short faults, one node's segments are damaged and a backup is taken. In the end that is restored, written to,
-//! and replaced by a new topic of its name.
+//! Between the short faults, one node's segments are damaged and a backup is taken. In the end that is restored, in place or after
+//! the topic's deletion. The same producer writes to it, and a new topic of its name replaces it.
 //! Only what clients fetch is judged, since a wrong cleaner damages all replicas alike.
 
 mod disasters;
@@ -100,7 +100,8 @@ impl Simulated for Compaction {
             .setting("delete.retention.ms", TOMBSTONES_KEPT.as_millis().to_string());
         let topic = api.create_topic(spec).await.expect("every node runs");
         let clients = shared.clients.clone();
-        let writing = write(shared.clone(), self.history.clone(), move || clients.is_ending());
+        let writing =
+            write(shared.clone(), self.history.clone(), None, move || clients.is_ending());
         shared.clients.spawn(WRITER, writing);
         for client in
             (0..READERS).map(|number| Client { role: "reader", number, home: None, writes: false })
@@ -130,9 +131,10 @@ impl Simulated for Compaction {
 
     async fn check(&mut self, world: &mut World) {
         self.await_compacted().await;
-        let restored = self.disasters.restore(world).await;
+        let is_deleted_first = self.kafka.shared.clients.below(2) == 0;
+        let restored = self.disasters.restore(world, is_deleted_first).await;
         if let Some(saved_end) = restored {
-            self.resume(saved_end).await;
+            self.resume(saved_end, is_deleted_first).await;
             self.await_compacted().await;
         }
         successor::check(&self.kafka.shared, world, restored.is_some()).await;
@@ -140,8 +142,9 @@ impl Simulated for Compaction {
 }
 
 impl Compaction {
-    /// Writes to a restored log, which must reach `saved_end`.
-    async fn resume(&self, saved_end: i64) {
+    /// Writes to a restored log, which must reach `saved_end`. The producer of its last batch begins at sequence 0 if it has seen the
+    /// topic deleted. Otherwise it retries that batch, and a new producer follows.
+    async fn resume(&self, saved_end: i64, was_deleted: bool) {
         let shared = &self.kafka.shared;
         let mut link = Link::new(shared.clone(), USER, shared.clients.any_node());
         let end = loop {
@@ -151,8 +154,16 @@ impl Compaction {
             }
         };
         self.history.borrow_mut().restored(end);
+        let last = (self.history.borrow().batches.range(..end).next_back())
+            .map(|(first, (id, batch))| (*first, *id, batch.clone()));
+        if let Some((first, _, batch)) = last.as_ref().filter(|_| !was_deleted) {
+            let base_offset = append(&mut link, batch, *first).await;
+            assert_eq!(base_offset, *first, "a retry is doubled");
+            shared.clients.note("retried after a restore", String::new);
+        }
+        let id = last.filter(|_| was_deleted).map(|(_, id, _)| id);
         let until = Instant::now() + RESUMED_FOR;
-        write(shared.clone(), self.history.clone(), || Instant::now() >= until).await;
+        write(shared.clone(), self.history.clone(), id, || Instant::now() >= until).await;
     }
 
     /// In the end the log has the last value of each key, and nothing else. If its time is a month ahead, only later records make it age.
@@ -164,7 +175,7 @@ impl Compaction {
         while !reader.read_all(None).await.iter().all(is_compacted) {
             self.history.borrow().check();
             if self.history.borrow().clocks_jumped.is_some() {
-                write(shared.clone(), self.history.clone(), || true).await;
+                write(shared.clone(), self.history.clone(), None, || true).await;
             }
             sleep(10 * RETRY_PAUSE).await;
         }
@@ -174,11 +185,21 @@ impl Compaction {
 }
 
 /// One batch at a time, with idempotence: so the log has them once and in order. The last ones delete keys.
-async fn write(shared: Rc<Shared>, history: Rc<RefCell<History>>, is_ending: impl Fn() -> bool) {
+/// It begins at sequence 0, with a new producer id unless it has one.
+async fn write(
+    shared: Rc<Shared>,
+    history: Rc<RefCell<History>>,
+    id: Option<i64>,
+    is_ending: impl Fn() -> bool,
+) {
     let (mut link, clients) =
         (Link::new(shared.clone(), USER, shared.clients.any_node()), &shared.clients);
     let id = loop {
-        match producer::new_id(&mut link).await {
+        let found = match id {
+            None => producer::new_id(&mut link).await,
+            known => known,
+        };
+        match found {
             Some(id) => break id,
             None => sleep(RETRY_PAUSE).await,
         }
@@ -206,12 +227,8 @@ async fn write(shared: Rc<Shared>, history: Rc<RefCell<History>>, is_ending: imp
         RecordBatchEncoder::encode(&mut batch, &records, &options).expect("it is valid");
         batch[..8].fill(0);
         let batch = batch.freeze();
-        let base_offset = loop {
-            match produce(&mut link, batch.clone(), first).await {
-                Some(base_offset) => break base_offset,
-                None => sleep(RETRY_PAUSE).await,
-            }
-        };
+        history.borrow_mut().batches.insert(first, (id, batch.clone()));
+        let base_offset = append(&mut link, &batch, first).await;
         history.borrow_mut().acknowledged(base_offset);
         clients.step(WRITER, || format!("{} at {first}", records.len()));
         clients.pause_up_to(400).await;
@@ -234,6 +251,16 @@ fn record(producer_id: i64, offset: i64, key: u64, is_tombstone: bool) -> record
         key: Some(key.to_string().into()),
         value: (!is_tombstone).then(|| offset.to_string().into()),
         headers: Default::default(),
+    }
+}
+
+/// Sends a batch until it is acknowledged.
+async fn append(link: &mut Link, batch: &Bytes, offset: i64) -> i64 {
+    loop {
+        match produce(link, batch.clone(), offset).await {
+            Some(base_offset) => return base_offset,
+            None => sleep(RETRY_PAUSE).await,
+        }
     }
 }
 

@@ -55,8 +55,12 @@ impl Disasters {
     }
 
     /// Replaces the topic by its backup, if there is one. Returns an offset that its log must reach.
-    pub async fn restore(&mut self, world: &mut World) -> Option<i64> {
+    pub async fn restore(&mut self, world: &mut World, is_deleted_first: bool) -> Option<i64> {
         let (folder, acknowledged) = self.saved.take()?;
+        if is_deleted_first {
+            delete_topic(world).await;
+            world.note("deleted first", String::new);
+        }
         let (api, mut options) = (world.any_running().api.clone(), RestoreOptions::default());
         options.replace = true;
         let restored = Box::pin(api.restore(folder.path(), options)).await;
@@ -64,4 +68,11 @@ impl Disasters {
         world.note("restored", String::new);
         Some(acknowledged)
     }
+}
+
+pub async fn delete_topic(world: &mut World) {
+    let api = world.any_running().api.clone();
+    let registry = api.read_metadata().await.expect("every node runs");
+    let topic = registry.topic(TOPIC).expect("it was created");
+    api.delete_topic(topic.id(), topic.epoch()).await.expect("every node runs");
 }

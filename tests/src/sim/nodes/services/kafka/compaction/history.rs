@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::time::Instant;
 
 /// The topic's `delete.retention.ms`.
@@ -18,6 +19,8 @@ pub struct History {
     pub lag: Duration,
     /// When all clocks were a month ahead for a moment. Nothing is known of the age of earlier records.
     pub clocks_jumped: Option<Instant>,
+    /// The producer's id and the batch, by its first offset.
+    pub batches: BTreeMap<i64, (i64, Bytes)>,
     /// By offset.
     records: Vec<Written>,
     acknowledged: usize,
@@ -39,6 +42,7 @@ impl History {
         Self {
             lag: Duration::from_secs(lag_s),
             clocks_jumped: None,
+            batches: BTreeMap::new(),
             records: Vec::new(),
             acknowledged: 0,
             jump: i64::MAX..i64::MAX,

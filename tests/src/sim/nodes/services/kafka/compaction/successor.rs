@@ -11,6 +11,7 @@ use polyraft::{NodeId, TopicSpec};
 use polyraft_kafka::PARTITION_KIND;
 use tokio::time::sleep;
 
+use super::disasters::delete_topic;
 use crate::sim::nodes::services::clients::RETRY_PAUSE;
 use crate::sim::nodes::services::kafka::link::{Link, topic};
 use crate::sim::nodes::services::kafka::{Shared, TOPIC, USER};
@@ -25,10 +26,8 @@ const VERSION: i16 = 13;
 pub async fn check(shared: &Rc<Shared>, world: &mut World, is_restored: bool) {
     let mut link = Link::new(shared.clone(), USER, shared.clients.any_node());
     let old = described(&mut link, |_| true).await;
-    let [deleting, creating] = [(); 2].map(|()| world.any_running().api.clone());
-    let registry = deleting.read_metadata().await.expect("every node runs");
-    let topic = registry.topic(TOPIC).expect("it was created");
-    deleting.delete_topic(topic.id(), topic.epoch()).await.expect("every node runs");
+    delete_topic(world).await;
+    let creating = world.any_running().api.clone();
     let created = creating.create_topic(TopicSpec::new(TOPIC, PARTITION_KIND)).await;
     created.expect("every node runs");
 
