@@ -66,7 +66,7 @@ impl Jump {
         self.marked(&Restored { required_version, ..Restored::default() })
     }
 
-    /// The machine also learns whether its state [was another group's](crate::ports::Restore::is_of_other_group).
+    /// The machine also learns whether its state [was another group's](crate::ports::state_machine::Restore::is_of_other_group).
     #[must_use]
     pub fn of_other_group(self, is_of_other_group: bool) -> Self {
         self.marked(&Restored { is_of_other_group, ..Restored::default() })
