@@ -213,7 +213,7 @@ impl Producer {
         self.batches.last().map(|it| (it.next_sequence().wrapping_sub(1) & i32::MAX, it.timestamp))
     }
 
-    /// Drops its batches if another group has taken them, unless the new batch is of an earlier epoch. The producer then counts as new.
+    /// Drops its batches if they are from another group's backup, unless the new batch is of an earlier epoch. The producer then counts as new.
     /// It may well begin at 0 again: to a client, a topic that was restored under another name or after its deletion is a new one.
     fn forget_restored(&mut self, header: &BatchHeader, head: &Head) -> bool {
         let forgets = i32::from(header.producer_epoch) >= self.epoch

@@ -63,7 +63,7 @@ impl Registry {
         (if is_given_up { 0 } else { source }, record.map(|it| Member { replica, node: it.node }))
     }
 
-    /// [What a group's machine is told](crate::ports::state_machine::Restore::is_of_other_group) of the backup that it receives.
+    /// Whether the backup that a group receives was taken of another group. Always false below cluster version 16.
     #[doc(hidden)]
     pub fn is_source_other_group(&self, group: GroupId) -> bool {
         self.version() >= WITH_RESTORE_SOURCE && !self.layout(group).is_own_source

@@ -1,7 +1,7 @@
 //! A compacted topic: one writer, and readers that read it from its start again and again.
 //!
 //! Between the short faults, one node's segments are damaged and a backup is taken. In the end that is restored, in place or after
-//! the topic's deletion. The same producer writes to it, and a new topic of its name replaces it.
+//! the topic's deletion. The old producer retries its last batch, or begins again. Then a new topic of its name replaces it.
 //! Only what clients fetch is judged, since a wrong cleaner damages all replicas alike.
 
 mod disasters;
