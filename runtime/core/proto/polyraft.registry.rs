@@ -613,6 +613,9 @@ pub struct Counts {
     /// for each restored topic that was deleted, bit (CRC-32C of its name modulo 64); from cluster version 15 on
     #[prost(fixed64, tag = "11")]
     pub restored_names: u64,
+    /// the number of a data directory that the cluster had at version 16; it never changes
+    #[prost(fixed64, tag = "12")]
+    pub identity: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Node {

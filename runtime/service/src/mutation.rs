@@ -26,6 +26,8 @@ pub enum Mutation {
     LostOffsetsReused,
     /// Kafka: a topic that is restored after its deletion keeps its producers' sequences.
     OtherSequencesKept,
+    /// Kafka: a topic that is restored in place forgets its producers' sequences.
+    OwnSequencesForgotten,
     /// Kafka: a batch gets its node's time, whatever those before it have.
     AppendTimeFalls,
     /// Kafka: a member of an earlier generation may commit offsets.

@@ -430,6 +430,8 @@ pub struct Registry {
     deleted_epoch: u64,
     /// For each restored topic that was deleted, a bit that its name selects.
     restored_names: u64,
+    /// The number of one of its data directories, which stays when that is replaced. 0 below cluster version 16.
+    identity: u64,
     backed_up_ms: u64,
     recovered_ms: u64,
     /// The last data directories of each node that recoveries have given up.
@@ -581,6 +583,7 @@ impl Registry {
             return Err(Refusal::OlderCluster);
         }
         let accepted = self.carry_out(command)?;
+        self.choose_identity();
         self.revision += 1;
         Ok(Accepted { revision: self.revision, ..accepted })
     }

@@ -323,6 +323,7 @@ impl StateMachine for PartitionMachine {
         self.lost_until = at.index.prev().get() as i64;
         if state.last_restore().is_some_and(|it| it.is_of_other_group)
             && !Mutation::OtherSequencesKept.is_on()
+            || Mutation::OwnSequencesForgotten.is_on()
         {
             self.head.restored_until = self.head.end;
             state.put(HEAD, self.head.encode_to_vec().into())?;

@@ -52,7 +52,7 @@ pub async fn restore(
     let (catalogue, present) = transfer::catalogue(cluster).await?;
     let left_out = history::left_out_partitions(&backup.manifest, &registry);
     let groups = select(&backup, &left_out, &catalogue.cluster, &options)?;
-    let present = codec::decode_registry(&present).unwrap_or_default();
+    let present = present_registry(&present)?;
     let restorations = described(&groups, (&registry, &present), &options)?;
     let restorations = with_settings(restorations, (&registry, &present), &options);
     check_version(cluster, &backup.manifest, &restorations, &options).await?;
@@ -106,6 +106,15 @@ pub async fn restore(
     }
     let Filled { restored, replaced, skipped, copying, faulted, .. } = filled;
     Ok(Restored { backup, restored, replaced, skipped, copying, faulted, warnings, has_settings })
+}
+
+/// That of a catalogue. It is empty if the cluster has none yet.
+fn present_registry(bytes: &[u8]) -> Result<Registry, BackupError> {
+    if bytes.is_empty() {
+        return Ok(Registry::default());
+    }
+    let why = |error| format!("the cluster's registry cannot be read ({error}): use its release");
+    codec::decode_registry(bytes).map_err(|error| Refused(why(error)).into())
 }
 
 fn check_has_key(backup: &Backup, options: &RestoreOptions) -> Result<(), BackupError> {
@@ -250,8 +259,7 @@ pub async fn recreate(
     asked: &[String],
     progress: ProgressHook,
 ) -> Result<Vec<String>, BackupError> {
-    let registry =
-        codec::decode_registry(&transfer::catalogue(cluster).await?.1).unwrap_or_default();
+    let registry = present_registry(&transfer::catalogue(cluster).await?.1)?;
     // An interrupted call leaves groups that are not filled.
     let begun = registry
         .groups()
@@ -340,9 +348,10 @@ fn described(
     (saved, present): (&Registry, &Registry),
     options: &RestoreOptions,
 ) -> Result<Vec<Restoration>, BackupError> {
+    let is_same_cluster = present.is_same_cluster(saved);
     let all = groups.iter().map(|group| {
         let plain = Restoration::new(GroupId::new(group.group), group.name.clone(), group.source());
-        plain.as_in(saved).between(saved, present)
+        plain.as_in(saved).in_same_cluster(is_same_cluster)
     });
     let Some(name) = &options.rename else { return Ok(all.collect()) };
     let may_be_keyspace =

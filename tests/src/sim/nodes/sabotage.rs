@@ -160,6 +160,7 @@ impl Sabotage {
         Self::Service(ServiceMutation::LastBatchDropped),
         Self::Service(ServiceMutation::OldIdReachesNewTopic),
         Self::Service(ServiceMutation::OtherSequencesKept),
+        Self::Service(ServiceMutation::OwnSequencesForgotten),
     ];
 
     const OF_TRANSACTIONS: &[Self] = &[

@@ -486,6 +486,7 @@ fn counts(registry: &Registry) -> proto::Counts {
         sum: None,
         recovered_ms: registry.recovered_ms,
         restored_names: registry.restored_names,
+        identity: registry.identity,
     }
 }
 
@@ -497,6 +498,7 @@ fn set_counts(registry: &mut Registry, raw: proto::Counts) {
     (registry.is_paused, registry.replan) = (raw.is_paused, raw.replan);
     (registry.deleted_epoch, registry.backed_up_ms) = (raw.deleted_epoch, raw.backed_up_ms);
     (registry.recovered_ms, registry.restored_names) = (raw.recovered_ms, raw.restored_names);
+    registry.identity = raw.identity;
 }
 
 pub(super) fn encode_counts(registry: &Registry, sum: Option<u64>) -> Bytes {

@@ -63,6 +63,26 @@ impl Registry {
         (if is_given_up { 0 } else { source }, record.map(|it| Member { replica, node: it.node }))
     }
 
+    /// Whether `other` is a registry of this cluster, from any time.
+    #[doc(hidden)]
+    pub fn is_same_cluster(&self, other: &Self) -> bool {
+        self.directories().any(|own| other.directories().any(|it| it == own))
+    }
+
+    /// Random numbers that only this cluster has: its identity, and those of its data directories.
+    fn directories(&self) -> impl Iterator<Item = u64> {
+        let present = self.nodes.values().map(|node| node.data);
+        [self.identity].into_iter().chain(present).filter(|number| *number != 0)
+    }
+
+    /// It is a directory's number, so that a backup of an earlier cluster version has it too.
+    pub(super) fn choose_identity(&mut self) {
+        if self.raised_to >= WITH_RESTORE_SOURCE {
+            let first = self.directories().next();
+            self.identity = first.unwrap_or(0);
+        }
+    }
+
     /// Whether the backup that a group receives was taken of another group. Always false below cluster version 16.
     #[doc(hidden)]
     pub fn is_source_other_group(&self, group: GroupId) -> bool {

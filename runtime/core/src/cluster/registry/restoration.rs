@@ -78,12 +78,10 @@ impl Restoration {
         Self { topic, ..self.placed_as(registry, group) }
     }
 
-    /// For a backup with the registry `saved`. It is of the `present` cluster if both have a data directory in common.
+    /// Whether the backup was taken in the cluster that it is restored to. By default it was not.
     #[must_use]
-    pub fn between(mut self, saved: &Registry, present: &Registry) -> Self {
-        self.layout.is_own_source = saved.nodes.iter().any(|(id, old)| {
-            old.data != 0 && present.nodes.get(id).is_some_and(|it| it.data == old.data)
-        });
+    pub fn in_same_cluster(mut self, is_same: bool) -> Self {
+        self.layout.is_own_source = is_same;
         self
     }
 

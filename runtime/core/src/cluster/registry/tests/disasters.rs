@@ -34,12 +34,40 @@ fn the_origin_of_a_backup_is_neither_stored_nor_told_below_its_cluster_version()
         let group = log.apply(&add("a", on(&[1, 2]))).unwrap().group.unwrap();
         let nodes = RestoreNodes { running: ids(&[1, 2, 3]), ..RestoreNodes::default() };
         let saved = if is_own { group } else { group.next() };
-        let restoration = Restoration::new(saved, "a".into(), 7)
-            .between(log.registry(), log.registry())
-            .fitted(log.registry(), &nodes, |_, kept| kept);
+        let restoration = Restoration::new(saved, "a".into(), 7).in_same_cluster(true).fitted(
+            log.registry(),
+            &nodes,
+            |_, kept| kept,
+        );
         log.apply(&Command::Restore(Box::new(restoration))).unwrap();
         assert_eq!(log.registry().layout(group).is_own_source, version == newest && is_own);
         assert_eq!(log.registry().is_source_other_group(group), version == newest && !is_own);
+    }
+}
+
+#[test]
+fn a_cluster_knows_its_backups_after_all_of_its_disks_are_replaced() {
+    let replace_disks = |log: &mut Log, base: u64| {
+        for id in 1..=3 {
+            let replaces = log.registry().nodes()[&node(id)].data;
+            log.apply(&Command::JoinNode { node: node(id), data: base + id, replaces }).unwrap();
+        }
+    };
+    let version = crate::cluster::cluster_version::WITH_RESTORE_SOURCE;
+    let raise = |version| Command::RaiseVersion { version, nodes: ids(&[1, 2, 3]) };
+    let (mut log, mut other) = (bootstrapped(3), bootstrapped(3));
+    log.apply(&raise(version - 1)).unwrap();
+    let older = log.registry().clone();
+    assert_eq!(older.identity, 0, "earlier releases would drop it");
+    log.apply(&raise(version)).unwrap();
+    replace_disks(&mut log, 100);
+    let newer = log.registry().clone();
+    replace_disks(&mut log, 200);
+    replace_disks(&mut other, 300);
+    other.apply(&raise(version)).unwrap();
+    for saved in [older, newer] {
+        assert!(log.registry().is_same_cluster(&saved));
+        assert!(!other.registry().is_same_cluster(&saved));
     }
 }
 
