@@ -11,7 +11,7 @@ use bytes::Bytes;
 use polyraft_actors::control::maintenance::Refused;
 use polyraft_core::cluster::cluster_version::WITH_MOMENTS;
 use polyraft_core::cluster::placement::is_plain_name;
-use polyraft_core::cluster::registry::{Registry, codec};
+use polyraft_core::cluster::registry::Registry;
 use polyraft_core::cluster::topic::{PartitionName, TOPIC_NAME_BYTES_MAX};
 use polyraft_core::entry::{Configuration, Member};
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
@@ -52,7 +52,7 @@ pub async fn restore(
     let (catalogue, present) = transfer::catalogue(cluster).await?;
     let left_out = history::left_out_partitions(&backup.manifest, &registry);
     let groups = select(&backup, &left_out, &catalogue.cluster, &options)?;
-    let present = present_registry(&present)?;
+    let present = transfer::registry_of(&present)?;
     let restorations = described(&groups, (&registry, &present), &options)?;
     let restorations = with_settings(restorations, (&registry, &present), &options);
     check_version(cluster, &backup.manifest, &restorations, &options).await?;
@@ -108,15 +108,6 @@ pub async fn restore(
     Ok(Restored { backup, restored, replaced, skipped, copying, faulted, warnings, has_settings })
 }
 
-/// That of a catalogue. It is empty if the cluster has none yet.
-fn present_registry(bytes: &[u8]) -> Result<Registry, BackupError> {
-    if bytes.is_empty() {
-        return Ok(Registry::default());
-    }
-    let why = |error| format!("the cluster's registry cannot be read ({error}): use its release");
-    codec::decode_registry(bytes).map_err(|error| Refused(why(error)).into())
-}
-
 fn check_has_key(backup: &Backup, options: &RestoreOptions) -> Result<(), BackupError> {
     if options.decryption.is_some() || !backup.manifest.groups.iter().any(SavedGroup::is_encrypted)
     {
@@ -167,7 +158,10 @@ async fn check_version(
         }
         tokio::time::sleep(VERSION_POLLS.1).await;
     }
-    let advice = "upgrade all nodes, and end any hold by `polyraft cluster raise-version`";
+    let advice = match version {
+        0 => "if this node is new and has not joined yet, try again or ask another node",
+        _ => "upgrade all nodes, and end any hold by `polyraft cluster raise-version`",
+    };
     let why = format!(
         "this backup's topics need cluster version {needed}, and the cluster has {version}: {advice}"
     );
@@ -259,7 +253,7 @@ pub async fn recreate(
     asked: &[String],
     progress: ProgressHook,
 ) -> Result<Vec<String>, BackupError> {
-    let registry = present_registry(&transfer::catalogue(cluster).await?.1)?;
+    let registry = transfer::registry_of(&transfer::catalogue(cluster).await?.1)?;
     // An interrupted call leaves groups that are not filled.
     let begun = registry
         .groups()

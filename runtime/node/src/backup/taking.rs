@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use polyraft_actors::control::maintenance::retried;
 use polyraft_core::cluster::cluster_version::{NEWEST, WITH_ENCRYPTED_BACKUPS, WITH_MOMENTS};
-use polyraft_core::cluster::registry::{Registry, codec};
+use polyraft_core::cluster::registry::Registry;
 use polyraft_core::ids::GroupId;
 use tokio::time::{Instant, sleep};
 
@@ -107,8 +107,13 @@ pub async fn take(
     Ok(Backup { copied_bytes: taking.run.meter.bytes(), longest_hold, ..backup })
 }
 
+/// A backup goes on without one that it cannot read, and saves its bytes.
 fn decoded(registry: &[u8]) -> Registry {
-    codec::decode_registry(registry).unwrap_or_default()
+    transfer::registry_of(registry)
+        .inspect_err(
+            |error| tracing::warn!(%error, "the backup does not know the cluster's topics"),
+        )
+        .unwrap_or_default()
 }
 
 async fn renew(cluster: &impl Cluster, backup: u64) -> Infallible {

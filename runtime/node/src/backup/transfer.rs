@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use polyraft_actors::control::maintenance::{Outcome, Refused, Unavailable, retried};
 pub use polyraft_core::cluster::registry::Restoration;
-use polyraft_core::cluster::registry::{Command, codec};
+use polyraft_core::cluster::registry::{Command, Registry, codec};
 pub use polyraft_core::maintenance::PART_BYTES_MAX;
 use polyraft_core::maintenance::frames::{self, Decoder};
 use polyraft_core::maintenance::proto::Version;
@@ -287,6 +287,16 @@ pub(super) struct Seed {
 
 pub(super) fn json(value: &impl Serialize) -> Bytes {
     serde_json::to_vec(value).expect("it is plain data").into()
+}
+
+/// The registry behind a catalogue. It is empty if the cluster has none yet.
+pub(super) fn registry_of(bytes: &[u8]) -> Outcome<Registry> {
+    if bytes.is_empty() {
+        return Ok(Registry::default());
+    }
+    codec::decode_registry(bytes).map_err(|error| {
+        Refused(format!("the cluster's registry cannot be read ({error}): use its release"))
+    })
 }
 
 pub(super) fn parsed<T: DeserializeOwned>(json: &[u8]) -> Outcome<T> {
