@@ -865,6 +865,9 @@ pub struct Topic {
     /// likewise
     #[prost(bool, tag = "12")]
     pub repairs_pinned: bool,
+    /// the revision at which a restore has created it; from cluster version 16 on
+    #[prost(uint64, tag = "13")]
+    pub restored_at: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Setting {

@@ -177,6 +177,8 @@ pub struct Topic {
     pub(crate) config: TopicConfig,
     /// The random number of the call that changed it last, by which a retry is recognised.
     pub(crate) request: u64,
+    /// The revision at which a restore has created it; else 0. So it differs from its backup's if it was deleted since.
+    pub(crate) restored_at: u64,
 }
 
 impl Topic {

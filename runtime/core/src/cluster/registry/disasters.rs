@@ -77,7 +77,7 @@ impl Registry {
 
     /// It is a directory's number, so that a backup of an earlier cluster version has it too.
     pub(super) fn choose_identity(&mut self) {
-        if self.raised_to >= WITH_RESTORE_SOURCE {
+        if self.identity == 0 && self.raised_to >= WITH_RESTORE_SOURCE {
             let first = self.directories().next();
             self.identity = first.unwrap_or(0);
         }
@@ -181,6 +181,10 @@ impl Registry {
     fn restore_topic(&mut self, saved: Topic, settings: BTreeMap<String, String>) {
         let known = self.topics.get(&saved.id);
         let mut topic = known.unwrap_or(&saved).clone();
+        if known.is_none() {
+            let is_stored = self.raised_to >= WITH_RESTORE_SOURCE;
+            topic.restored_at = if is_stored { self.revision + 1 } else { 0 };
+        }
         topic.partitions = topic.partitions.max(saved.partitions);
         topic.config.settings.extend(settings);
         if known != Some(&topic) {

@@ -228,9 +228,8 @@ impl Restoration {
         if registry.version() < WITH_MACHINES {
             self.layout.required_version = 0;
         }
-        // A cluster gives no id twice, so a group that was deleted has returned with another one.
         self.layout.is_own_source &=
-            existing == Some(self.group) && registry.version() >= WITH_RESTORE_SOURCE;
+            self.has_lasted(registry) && registry.version() >= WITH_RESTORE_SOURCE;
         self.fit_topic(registry);
         match existing {
             Some(group) => self = self.placed_as(registry, group),
@@ -263,6 +262,17 @@ impl Restoration {
             generation: existing.map_or(0, |it| registry.groups[&it].generation),
             running: nodes.running.clone(),
             ..self
+        }
+    }
+
+    /// Whether its group was not deleted since the backup. A partition lasts as long as its topic, even if it is lost.
+    fn has_lasted(&self, registry: &Registry) -> bool {
+        match &self.topic {
+            Some(saved) => {
+                registry.topic_by_id(saved.id).is_some_and(|it| it.restored_at == saved.restored_at)
+            }
+            // A cluster gives no id twice.
+            None => registry.group_named(&self.name) == Some(self.group),
         }
     }
 

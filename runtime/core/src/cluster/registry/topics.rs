@@ -67,7 +67,9 @@ impl TopicDraft {
             added.extend(
                 (0..partitions).filter(|index| !pinned.contains(index)).map(PartitionSpec::from),
             );
-            let topic = Topic { id: draw(), name, kind, epoch: 0, partitions: 0, config, request };
+            let (id, epoch, restored_at) = (draw(), 0, 0);
+            let topic =
+                Topic { id, name, kind, epoch, partitions: 0, config, request, restored_at };
             check_topic(&topic)?;
             Self::grow(&topic, added, request)
         };

@@ -151,7 +151,7 @@ pub(super) fn topic_id_from_proto(raw: &[u8]) -> Result<TopicId, CodecError> {
 }
 
 pub(super) fn topic_to_proto(topic: &Topic) -> proto::Topic {
-    let Topic { id, name, kind, epoch, partitions, config, request } = topic.clone();
+    let Topic { id, name, kind, epoch, partitions, config, request, restored_at } = topic.clone();
     proto::Topic {
         id: topic_id_to_proto(id),
         name,
@@ -169,6 +169,7 @@ pub(super) fn topic_to_proto(topic: &Topic) -> proto::Topic {
         voters_max: config.voters_max.map(u32::from),
         repairs_pinned: config.repairs_pinned,
         request,
+        restored_at,
     }
 }
 
@@ -182,8 +183,9 @@ pub(super) fn topic_from_proto(raw: proto::Topic) -> Result<Topic, CodecError> {
         // A slice would keep the whole frame in memory.
         metadata: Bytes::copy_from_slice(&raw.metadata),
     };
-    let proto::Topic { id, name, kind, epoch, partitions, request, .. } = raw;
-    Ok(Topic { id: topic_id_from_proto(&id)?, name, kind, epoch, partitions, config, request })
+    let proto::Topic { id, name, kind, epoch, partitions, request, restored_at, .. } = raw;
+    let id = topic_id_from_proto(&id)?;
+    Ok(Topic { id, name, kind, epoch, partitions, config, request, restored_at })
 }
 
 pub(crate) fn encode_topic(topic: &Topic) -> Bytes {

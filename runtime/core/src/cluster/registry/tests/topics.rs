@@ -347,6 +347,44 @@ fn a_new_topic_follows_a_restored_one_of_its_name_or_any_that_a_backup_may_lack(
     assert!(follows(&log, "other"));
 }
 
+#[test]
+fn a_lost_partition_gets_its_own_backup_unless_its_topic_was_deleted() {
+    // Each partition twice, as after an interruption.
+    let are_others = |log: &mut Log, saved: &Topic| {
+        [0, 1, 0, 1].map(|index| {
+            let nodes = RestoreNodes { running: ids(&[1, 2, 3]), ..RestoreNodes::default() };
+            let restoration = Restoration::of_partition(saved, index, 7)
+                .in_same_cluster(true)
+                .fitted(log.registry(), &nodes, |_, _| Assignment::on(&[node(1)]));
+            let restored = log.apply(&Command::Restore(Box::new(restoration))).unwrap();
+            log.registry().is_source_other_group(restored.group.unwrap())
+        })
+    };
+    let delete_removed = |log: &mut Log| {
+        for (group, record) in log.registry().groups().clone() {
+            for &replica in record.replicas.keys().filter(|_| record.is_removed) {
+                log.apply(&Command::ReplicaGone { group, replica }).unwrap();
+            }
+        }
+    };
+    let mut log = labelled(&["a"; 3]);
+    let version = crate::cluster::cluster_version::WITH_RESTORE_SOURCE;
+    log.apply(&Command::RaiseVersion { version, nodes: ids(&[1, 2, 3]) }).unwrap();
+    let saved = create(&mut log, spec("t").partitions(2).voters(1), 3);
+    let lost = (0..2).map(|index| log.registry().partition(&saved, index).unwrap()).collect();
+    log.apply(&Command::Recover(Box::new(Recovery { lost, ..Recovery::default() }))).unwrap();
+    delete_removed(&mut log);
+    assert_eq!(log.registry().lost_partitions().count(), 2);
+    assert_eq!(are_others(&mut log, &saved), [false; 4]);
+
+    let epoch = log.registry().topic("t").unwrap().epoch();
+    log.apply(&Command::DeleteTopic(saved.id(), epoch)).unwrap();
+    delete_removed(&mut log);
+    assert_eq!(are_others(&mut log, &saved), [true; 4]);
+    let later = log.registry().topic("t").unwrap().clone();
+    assert_eq!(are_others(&mut log, &later), [false; 4]);
+}
+
 const RECOVERED_MS: u64 = 1_800_000_000_000;
 
 /// Recovers without nodes 2 and 3. Node 1 has partition 2 of `topic`, which the registry does not know. Returns its group.
