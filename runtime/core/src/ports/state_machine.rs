@@ -42,7 +42,7 @@ pub struct Restore {
     pub resumed_after: LogIndex,
     /// Whether the state was another group's: one with another name, of another cluster, or one that was deleted. What it knows of
     /// clients, such as their sequence numbers, may then not be what they know. False after a recovery, after a restore of the
-    /// group's own backup, and below cluster version 16.
+    /// group's own backup, and below cluster version 16. From that version on, a backup of an earlier one counts as another group's.
     pub is_of_other_group: bool,
 }
 

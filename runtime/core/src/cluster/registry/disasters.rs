@@ -63,23 +63,16 @@ impl Registry {
         (if is_given_up { 0 } else { source }, record.map(|it| Member { replica, node: it.node }))
     }
 
-    /// Whether `other` is a registry of this cluster, from any time.
+    /// Whether `other` is a registry of this cluster. False if either is from below cluster version 16.
     #[doc(hidden)]
     pub fn is_same_cluster(&self, other: &Self) -> bool {
-        self.directories().any(|own| other.directories().any(|it| it == own))
+        self.identity != 0 && self.identity == other.identity
     }
 
-    /// Random numbers that only this cluster has: its identity, and those of its data directories.
-    fn directories(&self) -> impl Iterator<Item = u64> {
-        let present = self.nodes.values().map(|node| node.data);
-        [self.identity].into_iter().chain(present).filter(|number| *number != 0)
-    }
-
-    /// It is a directory's number, so that a backup of an earlier cluster version has it too.
+    /// A data directory's number is random, and all replicas know it.
     pub(super) fn choose_identity(&mut self) {
         if self.identity == 0 && self.raised_to >= WITH_RESTORE_SOURCE {
-            let first = self.directories().next();
-            self.identity = first.unwrap_or(0);
+            self.identity = self.nodes.values().map(|it| it.data).find(|it| *it != 0).unwrap_or(0);
         }
     }
 

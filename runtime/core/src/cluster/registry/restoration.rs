@@ -119,6 +119,7 @@ impl Restoration {
             topic.id = TopicId::new(topic.id.get().wrapping_add(hash.into()));
             topic.name = name.to_owned();
             (self.group, self.name) = (GroupId::new(0), topic.group_name(index));
+            self.layout.is_own_source = false;
         }
         self
     }

@@ -385,6 +385,21 @@ fn a_lost_partition_gets_its_own_backup_unless_its_topic_was_deleted() {
     assert_eq!(are_others(&mut log, &later), [false; 4]);
 }
 
+#[test]
+fn a_copy_from_an_earlier_cluster_version_does_not_own_the_backup_of_its_original() {
+    let (mut log, newest) =
+        (labelled(&["a"; 3]), crate::cluster::cluster_version::WITH_RESTORE_SOURCE);
+    let saved = create(&mut log, spec("t").voters(1), 3);
+    for version in [newest - 1, newest] {
+        log.apply(&Command::RaiseVersion { version, nodes: ids(&[1, 2, 3]) }).unwrap();
+        let nodes = RestoreNodes { running: ids(&[1, 2, 3]), ..RestoreNodes::default() };
+        let copy = Restoration::of_partition(&saved, 0, 7).in_same_cluster(true).in_topic("u");
+        let copy = copy.fitted(log.registry(), &nodes, |_, _| Assignment::on(&[node(1)]));
+        let group = log.apply(&Command::Restore(Box::new(copy))).unwrap().group.unwrap();
+        assert_eq!(log.registry().is_source_other_group(group), version == newest);
+    }
+}
+
 const RECOVERED_MS: u64 = 1_800_000_000_000;
 
 /// Recovers without nodes 2 and 3. Node 1 has partition 2 of `topic`, which the registry does not know. Returns its group.
