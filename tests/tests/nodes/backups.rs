@@ -331,6 +331,9 @@ async fn is_of_other_group(node: &Node) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_machine_learns_whether_its_backup_was_another_groups() {
     let (own, other, dir) = (start(1).await, start(1).await, tempfile::tempdir().unwrap());
+    let needed = polyraft_core::cluster::cluster_version::WITH_RESTORE_SOURCE;
+    let is_raised = || [&own, &other].iter().all(|it| it.node(1).cluster_version() >= needed);
+    wait_until(DEADLINE, "the cluster version", is_raised).await;
     write(own.node(1), "jobs", "a").await;
     own.node(1).backup(&dir, BackupOptions::default()).await.unwrap();
     for (cluster, is_other) in [(own, false), (other, true)] {
