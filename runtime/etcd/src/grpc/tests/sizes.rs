@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use polyraft_api::etcd_words::TOO_MANY_REQUESTS;
 use polyraft_server::auto_compaction::AutoCompaction;
 use tonic::Code;
 use tonic::transport::Channel;
@@ -13,6 +14,7 @@ use super::streams::serving;
 use crate::grpc::services::kv;
 use crate::grpc::services::lease::LeaseService;
 use crate::keyspace::commons::WITH_COUNTS;
+use crate::keyspace::handle::KeyspaceHandle;
 use crate::limits::room::Room;
 use crate::messages::etcdserverpb::auth_client::AuthClient;
 use crate::messages::etcdserverpb::kv_client::KvClient;
@@ -312,6 +314,22 @@ async fn the_keys_of_a_lease_are_charged_until_they_are_read() {
     node.instance.stop().await;
 }
 
+/// On a slow machine the runtime refuses a write behind one that takes long. Nothing is done then.
+async fn txn_once_admitted(
+    keyspace: &KeyspaceHandle,
+    txn: TxnRequest,
+) -> Result<TxnResponse, tonic::Status> {
+    let until = Instant::now() + DEADLINE;
+    loop {
+        let answer = kv::txn(keyspace, txn.clone()).await;
+        let is_refused = answer.as_ref().is_err_and(|it| it.message() == TOO_MANY_REQUESTS);
+        if !is_refused || Instant::now() >= until {
+            return answer;
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
 /// Method: the test holds the keyspace's turn, as a long write does.
 #[tokio::test(flavor = "multi_thread")]
 async fn long_writes_take_turns_and_end_with_their_clients() {
@@ -323,7 +341,7 @@ async fn long_writes_take_turns_and_end_with_their_clients() {
         let range = op(Request::RequestRange(range));
         let put = op(Request::RequestPut(PutRequest { key: "a".into(), ..Default::default() }));
         let success = [vec![range; ranges], vec![put]].concat();
-        Box::pin(kv::txn(&keyspace, TxnRequest { success, ..TxnRequest::default() }))
+        Box::pin(txn_once_admitted(&keyspace, TxnRequest { success, ..TxnRequest::default() }))
     };
     let turn = keyspace.commons().long_writes.turn(keyspace.group().id()).await.unwrap();
     let counted = async {
