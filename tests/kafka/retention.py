@@ -24,7 +24,17 @@ from pathlib import Path
 import script
 from cluster import Cluster, Node, require, wait_for
 from disk import Disk, enter_own_mounts, on_disks
-from raw_client import EARLIEST, NONE, NOT_LEADER_OR_FOLLOWER, REQUEST_TIMED_OUT, STORAGE_ERROR, Client, batch, whole_batches
+from raw_client import (
+    EARLIEST,
+    NONE,
+    NOT_LEADER_OR_FOLLOWER,
+    OFFSET_OUT_OF_RANGE,
+    REQUEST_TIMED_OUT,
+    STORAGE_ERROR,
+    Client,
+    batch,
+    whole_batches,
+)
 from script import MIB, mebibytes, say
 
 CASES = ["size", "full-time", "full-delete", "foreign-time", "foreign-delete", "one-delete", "one-move", "absent"]
@@ -78,11 +88,17 @@ class Writer:
         return error, records
 
     def read_back(self) -> range:
-        """Checks that the partition has no gap, and every acknowledged batch from its start on."""
+        """Checks that the partition has no gap, and every acknowledged batch from its start on.
+
+        Retention may overtake the read. The answer then has the later start, which the caller judges.
+        """
         span = self.span()
         offset = span.start
         while offset < span.stop:
             error, records = self._fetch(offset)
+            if error == OFFSET_OUT_OF_RANGE and offset < (start := self.span().start):
+                offset, span = start, range(start, span.stop)
+                continue
             require(error == NONE and records, f"a fetch at {offset} of {span} gives error {error}, and no record")
             for offsets, content in whole_batches(records):
                 require(offsets.start == offset, f"a batch begins at {offsets.start}, not at {offset}")
