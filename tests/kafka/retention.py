@@ -203,7 +203,10 @@ def fill_one(cluster: Cluster, disks: dict[int, Disk], case: str) -> None:
         require(error == NONE, f"DeleteRecords gives error {error}")
     wait_for("the full node to delete its files", lambda: script.disk_bytes(full.records_dir) <= 24 * MIB, 180, 0.5)
     cluster.wait_healthy()
-    say(f"  the partition is whole after {time.monotonic() - began:.0f} s, with {len(writer.read_back())} records")
+    took_s, span = time.monotonic() - began, writer.read_back()
+    start = 0 if case == "one-move" else writer.acknowledged[-1]
+    require(span.start == start, f"the partition starts at {span.start}, not at {start}")
+    say(f"  the partition is whole after {took_s:.0f} s, with {len(span)} records")
 
 
 def taken_after_restart(node: Node, disk: Disk, free_bytes: int) -> int:
