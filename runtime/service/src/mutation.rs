@@ -28,6 +28,8 @@ pub enum Mutation {
     OtherSequencesKept,
     /// Kafka: a topic that is restored in place forgets its producers' sequences.
     OwnSequencesForgotten,
+    /// Kafka: a topic that returns after its deletion, or in another cluster, stores a retry from before its backup again.
+    RestoredRetriesAppended,
     /// Kafka: a batch gets its node's time, whatever those before it have.
     AppendTimeFalls,
     /// Kafka: a member of an earlier generation may commit offsets.

@@ -4,6 +4,7 @@
 //! Not here: what a partition stores (`partition`), and sockets (`connection`).
 
 mod delete_records;
+mod duplicates;
 mod fetch;
 mod hints;
 mod inflation;

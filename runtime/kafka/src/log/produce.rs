@@ -19,6 +19,7 @@ use prost::Message;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::duplicates::DuplicateCheck;
 use super::hints::Hints;
 use super::order::{OpenBatch, ProduceOrder};
 use super::tickets::{ADDS_PARTITIONS, Tickets};
@@ -226,8 +227,8 @@ impl Logs {
         let may_be_first = may_be_first && !begins_at_0;
         let room = self.room_for(target, &tail, batch.len(), source.is_contended).await?;
         let (roll, handle) = (self.roll(&target.settings, &tail)?, target.handle(group));
-        let indexes_blocks = self.cluster.node.cluster_version() >= AppendMode::WITH_BLOCKS;
-        let mode = AppendMode { may_be_first, indexes_blocks, skips_lost: self.skips_lost() };
+        let mode = self.append_mode(may_be_first);
+        let duplicate_check = DuplicateCheck::of(&replica, (&header, &batch), mode);
         let submit = |batch: &[u8]| {
             let command = match ticket {
                 Some(ticket) => roll.append_with(ticket, batch, mode),
@@ -255,8 +256,31 @@ impl Logs {
             if matches!(applied, Err(ProposeError::Overloaded { .. })) {
                 sleep(OVERLOAD_PAUSE).await;
             }
-            Ok(appended(&applied?, &header, (is_log_time, begins_at_0), (&tail, epoch), connection))
+            let answer = appended(
+                &applied?,
+                &header,
+                (is_log_time, begins_at_0),
+                (&tail, epoch),
+                connection,
+            );
+            Ok(match (answer, duplicate_check) {
+                (Ok(answer), Some(check)) => {
+                    Box::pin(check.run(answer.base_offset)).await.map(|()| answer)
+                }
+                (answer, _) => answer,
+            })
         }))
+    }
+
+    /// What all nodes understand.
+    fn append_mode(&self, may_be_first: bool) -> AppendMode {
+        let version = self.cluster.node.cluster_version();
+        AppendMode {
+            may_be_first,
+            indexes_blocks: version >= AppendMode::WITH_BLOCKS,
+            skips_lost: self.skips_lost(),
+            keeps_checksum: version >= AppendMode::WITH_CHECKSUMS,
+        }
     }
 
     /// Waits until the partition and the node may have these bytes in flight. They count until the result is dropped.

@@ -11,8 +11,9 @@
 //! | 17 | [`Checkpoint`] |
 //! | 18 | [`Close`] |
 //! | 19 | a [`Part`]: its number in a byte, 1 for the last or else 0, and its piece of a long command |
-//! | 20 | the length of a [`Ticket`] as a varint, that, and an append. From cluster version 16 on, as is the next |
+//! | 20 | the length of a [`Ticket`] as a varint, that, and an append. From cluster version 16 on, as are the rest |
 //! | 21 | [`End`] |
+//! | 33 to 47, odd | as 1 to 15; the producer's row keeps the batch's checksum |
 //!
 //! Settings travel in the command, because replicas read the registry at different times.
 
@@ -35,6 +36,7 @@ const END: u8 = 21;
 const MAY_BE_FIRST: u8 = 2;
 const INDEXES_BLOCKS: u8 = 4;
 const SKIPS_LOST: u8 = 8;
+const KEEPS_CHECKSUM: u8 = 32;
 /// A segment has at most this part of what retention keeps, since retention removes whole segments.
 const SEGMENTS_KEPT: u64 = 8;
 /// Records with old timestamps stay this long after they were written, unless their retention is shorter. Kafka looks that often.
@@ -68,6 +70,8 @@ pub struct AppendMode {
     pub indexes_blocks: bool,
     /// The batch gets no offset that a restore or a recovery may have lost.
     pub skips_lost: bool,
+    /// The producer's row keeps the batch's checksum, by which a restored partition knows its retry.
+    pub keeps_checksum: bool,
 }
 
 /// When a new segment begins.
@@ -119,6 +123,8 @@ impl AppendMode {
     pub const WITH_BLOCKS: u32 = 12;
     /// The same for `skips_lost`.
     pub const WITH_JUMPS: u32 = 13;
+    /// The same for `keeps_checksum`.
+    pub const WITH_CHECKSUMS: u32 = 16;
 
     fn encode(self) -> u8 {
         let bit = |is_set, bit| if is_set { bit } else { 0 };
@@ -126,11 +132,13 @@ impl AppendMode {
             | bit(self.may_be_first, MAY_BE_FIRST)
             | bit(self.indexes_blocks, INDEXES_BLOCKS)
             | bit(self.skips_lost, SKIPS_LOST)
+            | bit(self.keeps_checksum, KEEPS_CHECKSUM)
     }
 
     fn decode(kind: u8) -> Option<Self> {
         let (may_be_first, indexes_blocks) = (kind & MAY_BE_FIRST != 0, kind & INDEXES_BLOCKS != 0);
-        Some(Self { may_be_first, indexes_blocks, skips_lost: kind & SKIPS_LOST != 0 })
+        let (skips_lost, keeps_checksum) = (kind & SKIPS_LOST != 0, kind & KEEPS_CHECKSUM != 0);
+        Some(Self { may_be_first, indexes_blocks, skips_lost, keeps_checksum })
             .filter(|mode| mode.encode() == kind)
     }
 }

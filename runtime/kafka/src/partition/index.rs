@@ -1,10 +1,13 @@
-//! A partition's queries: where an offset, a time or a leader epoch is in the log. They read rows, and no file.
+//! A partition's queries: where an offset, a time or a leader epoch is in the log. Only [`Index::header_at`] reads a file.
 
+use bytes::Bytes;
 use polyraft::{ApplyError, State};
 use prost::Message;
 
 use super::cleaning::Closed;
-use super::rows::{EPOCHS, EpochRow, Head, INDEX, IndexRow, Segment};
+use super::headers;
+use super::rows::{EPOCHS, EpochRow, Head, INDEX, INDEX_INTERVAL_BYTES, IndexRow, Segment};
+use crate::records::HEADER_BYTES;
 
 /// The first bytes of other queries, with which no [`Query`] begins.
 pub const ABORTS_QUERY: u8 = 0;
@@ -122,6 +125,17 @@ impl Index<'_> {
 
     pub fn segments_from(&self, offset: i64) -> impl Iterator<Item = &Segment> {
         self.closed.from(offset).chain(self.head.active.iter().filter(move |it| it.end > offset))
+    }
+
+    /// The header of the batch that begins at `offset`, unless that has been removed.
+    pub fn header_at(&self, offset: i64) -> Result<Option<Bytes>, ApplyError> {
+        let Some(Place { segment, position, .. }) = self.place(offset, None)? else {
+            return Ok(None);
+        };
+        let bytes_max = INDEX_INTERVAL_BYTES as usize + HEADER_BYTES;
+        let data = self.state.read_file(segment.file(), position, bytes_max)?.unwrap_or_default();
+        let found = headers(&data).find(|(_, it)| it.base_offset == offset);
+        Ok(found.map(|(at, _)| data.slice(at..at + HEADER_BYTES)))
     }
 
     fn place(&self, offset: i64, timestamp: Option<i64>) -> Result<Option<Place>, ApplyError> {

@@ -128,15 +128,18 @@ impl PartitionMachine {
     ) -> Result<Outcome, ApplyError> {
         let lost_until = if mode.skips_lost { self.lost_until } else { 0 };
         let arrival = Arrival {
+            batch,
+            keeps_checksum: mode.keeps_checksum,
             may_be_first: mode.may_be_first,
             lost_until,
             now_ms: at.time_ms,
             number: ticket.as_ref().map(|it| it.number),
             objection: self.objection(&header, ticket.as_ref()),
             tail: &self.tail,
+            closed: &self.closed,
         };
         let mut next = Head { end: self.head.end.max(lost_until), ..self.head };
-        match producers::admit(state, &mut next, &header, arrival)? {
+        match producers::admit(state, &mut next, &header, &arrival)? {
             Verdict::Append => self.head = next,
             Verdict::Duplicate(it) => return Ok(self.accepted(it.base_offset, it.timestamp)),
             Verdict::Refuse(error) => return Ok(refusal(error)),

@@ -1,9 +1,10 @@
 //! Idempotent producers: each has a row with its epoch and its last five batches.
 //!
 //! Promise: a batch is appended once, and only after its predecessor, however often it is sent and to whichever leader.
-//! In a partition that was restored from another one's backup, all producers count as new.
-//! Not here: when a producer may begin at another sequence than 0 (`first_batches`).
+//! Not here: when a producer may begin at another sequence than 0 (`first_batches`), and what a restore changes (`restored`).
 //! Source: KIP-98, KIP-360.
+
+mod restored;
 
 use std::collections::BTreeMap;
 
@@ -11,11 +12,12 @@ use polyraft::{ApplyError, State};
 use polyraft_service::mutation::Mutation;
 use prost::Message;
 
+use super::cleaning::Closed;
 use super::rows::{Head, PRODUCERS};
 use super::tail::Tail;
 use crate::participant::End;
 use crate::protocol::ErrorCode;
-use crate::records::BatchHeader;
+use crate::records::{BatchHeader, Checksum};
 
 /// As many as a client may have in flight.
 const BATCHES_KEPT: usize = 5;
@@ -50,6 +52,9 @@ pub struct Batch {
     pub base_offset: i64,
     #[prost(sint64, tag = "4")]
     pub timestamp: i64,
+    /// From cluster version 16 on.
+    #[prost(message, optional, tag = "5")]
+    checksum: Option<Checksum>,
 }
 
 /// A producer, for tools.
@@ -75,6 +80,10 @@ pub struct Producers {
 
 /// The circumstances of one batch.
 pub struct Arrival<'a> {
+    /// All of it.
+    pub batch: &'a [u8],
+    /// Whether its row is to keep its checksum.
+    pub keeps_checksum: bool,
     /// Whether it may begin its producer's sequence anywhere.
     pub may_be_first: bool,
     /// A restore or a recovery may have lost batches below this offset.
@@ -85,6 +94,7 @@ pub struct Arrival<'a> {
     /// Refuses it, unless it is a duplicate or of an earlier epoch.
     pub objection: Option<ErrorCode>,
     pub tail: &'a Tail,
+    pub closed: &'a Closed,
 }
 
 pub enum Verdict {
@@ -98,8 +108,9 @@ pub fn admit(
     state: &mut dyn State,
     head: &mut Head,
     header: &BatchHeader,
-    Arrival { may_be_first, lost_until, now_ms, number, objection, tail }: Arrival<'_>,
+    arrival: &Arrival<'_>,
 ) -> Result<Verdict, ApplyError> {
+    let Arrival { may_be_first, lost_until, now_ms, number, objection, tail, .. } = *arrival;
     if header.producer_id < 0 {
         return Ok(Verdict::Append);
     }
@@ -110,14 +121,18 @@ pub fn admit(
     // Any writer of the topic could send it, and the producer's own batch would then count as its duplicate.
     let is_foreign = number.is_none() && known.as_ref().is_some_and(|it| it.ended > 0);
     let objection = objection.or(is_foreign.then_some(ErrorCode::INVALID_TXN_STATE));
-    let is_forgotten = known.as_mut().is_some_and(|it| it.forget_restored(header, head));
+    let restored = known.as_mut().map(|it| it.take_restored(header, head, arrival));
+    let restored = restored.unwrap_or_default();
     let verdict = match &known {
         Some(producer)
-            if !is_forgotten && !producer.may_have_lost_predecessor(header, lost_until) =>
+            if restored.is_empty() && !producer.may_have_lost_predecessor(header, lost_until) =>
         {
             producer.judge(header)
         }
-        _ if header.base_sequence == 0 || may_be_first => Verdict::Append,
+        _ if header.base_sequence == 0 || may_be_first => {
+            let original = restored::original(state, head, &restored, (header, arrival))?;
+            original.map_or(Verdict::Append, Verdict::Duplicate)
+        }
         _ => Verdict::Refuse(ErrorCode::UNKNOWN_PRODUCER_ID),
     };
     let has_ended = number.zip(known.as_ref()).is_some_and(|(number, it)| number <= it.ended)
@@ -131,7 +146,15 @@ pub fn admit(
         if known.is_none() {
             expire(state, head, (tail, now_ms))?;
         }
-        let producer = known.unwrap_or_default().after(header, head.end, now_ms);
+        let checksum = Checksum::of(arrival.batch, tail.topic.get());
+        let batch = Batch {
+            sequence: header.base_sequence,
+            last_delta: header.last_offset_delta,
+            base_offset: head.end,
+            timestamp: header.max_timestamp,
+            checksum: checksum.filter(|_| arrival.keeps_checksum),
+        };
+        let producer = known.unwrap_or_default().after(batch, header.producer_epoch.into(), now_ms);
         PRODUCERS.put(state, header.producer_id, &producer)?;
     }
     Ok(verdict)
@@ -201,6 +224,10 @@ fn expire(
 }
 
 impl Batch {
+    fn has_sequences_of(&self, header: &BatchHeader) -> bool {
+        (self.sequence, self.last_delta) == (header.base_sequence, header.last_offset_delta)
+    }
+
     /// Sequences wrap to 0.
     fn next_sequence(&self) -> i32 {
         self.sequence.wrapping_add(self.last_delta).wrapping_add(1) & i32::MAX
@@ -213,36 +240,13 @@ impl Producer {
         self.batches.last().map(|it| (it.next_sequence().wrapping_sub(1) & i32::MAX, it.timestamp))
     }
 
-    /// Drops its batches if they are from another group's backup, unless the new batch is of an earlier epoch. The producer then counts as new.
-    /// It may well begin at 0 again: to a client, a topic that was restored under another name or after its deletion is a new one.
-    fn forget_restored(&mut self, header: &BatchHeader, head: &Head) -> bool {
-        let forgets = i32::from(header.producer_epoch) >= self.epoch
-            && self.batches.last().is_some_and(|it| it.base_offset < head.restored_until);
-        if forgets {
-            self.batches.clear();
-        }
-        forgets
-    }
-
-    /// Whether this row is older than a restore, and the batch is ahead of it. The producer then counts as new: it cannot send
-    /// acknowledged batches again, and a sequence error would stop librdkafka for good.
-    fn may_have_lost_predecessor(&self, header: &BatchHeader, lost_until: i64) -> bool {
-        let Some(last) = self.batches.last().filter(|it| it.base_offset < lost_until) else {
-            return false;
-        };
-        let epoch = i32::from(header.producer_epoch);
-        let skipped = header.base_sequence.wrapping_sub(last.next_sequence()) & i32::MAX;
-        epoch > self.epoch || epoch == self.epoch && (1..i32::MAX / 2).contains(&skipped)
-    }
-
     fn judge(&self, header: &BatchHeader) -> Verdict {
         let epoch = i32::from(header.producer_epoch);
         if epoch < self.epoch {
             return Verdict::Refuse(ErrorCode::INVALID_PRODUCER_EPOCH);
         }
         let batches = if epoch == self.epoch { &self.batches[..] } else { &[] };
-        let sent = (header.base_sequence, header.last_offset_delta);
-        if let Some(batch) = batches.iter().find(|it| (it.sequence, it.last_delta) == sent) {
+        if let Some(batch) = batches.iter().find(|it| it.has_sequences_of(header)) {
             let is_ignored = Mutation::DuplicatesAppended.is_on();
             return if is_ignored { Verdict::Append } else { Verdict::Duplicate(*batch) };
         }
@@ -252,17 +256,10 @@ impl Producer {
         }
     }
 
-    fn after(mut self, header: &BatchHeader, base_offset: i64, seen_ms: u64) -> Self {
-        let epoch = i32::from(header.producer_epoch);
+    fn after(mut self, batch: Batch, epoch: i32, seen_ms: u64) -> Self {
         let kept = if epoch == self.epoch { BATCHES_KEPT - 1 } else { 0 };
         self.batches.drain(..self.batches.len().saturating_sub(kept));
-        let (sequence, last_delta) = (header.base_sequence, header.last_offset_delta);
-        self.batches.push(Batch {
-            sequence,
-            last_delta,
-            base_offset,
-            timestamp: header.max_timestamp,
-        });
+        self.batches.push(batch);
         Self { epoch, seen_ms, ..self }
     }
 }

@@ -1,5 +1,6 @@
 //! The state machine by itself, on a state in memory.
 
+mod restores;
 mod transactions;
 
 use polyraft::testing::MemoryState;
@@ -12,8 +13,12 @@ use crate::records::testing::{Producer, batch};
 
 const DAY_MS: u64 = 86_400_000;
 const NEVER: Roll = Roll { bytes: u64::MAX, ms: u64::MAX };
-const RELEASED: AppendMode =
-    AppendMode { may_be_first: false, indexes_blocks: false, skips_lost: false };
+const RELEASED: AppendMode = AppendMode {
+    may_be_first: false,
+    indexes_blocks: false,
+    skips_lost: false,
+    keeps_checksum: false,
+};
 const OUT_OF_ORDER: Result<i64, ErrorCode> = Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER);
 
 struct Log {
@@ -194,6 +199,7 @@ fn the_stored_form_does_not_change() {
             NEVER.append(b"", AppendMode { may_be_first, indexes_blocks, ..RELEASED })[0]
         });
     assert_eq!(kinds, [3, 5, 7]);
+    assert_eq!(NEVER.append(b"", AppendMode { keeps_checksum: true, ..RELEASED })[0], 33);
     assert_eq!(
         hex(&Trim { offset: -1, before_ms: 2, bytes_kept: Some(0), ..Trim::default() }.command()),
         "02080110021800"
@@ -231,85 +237,6 @@ proptest! {
             prop_assert_eq!(place.is_some(), first.is_some());
             prop_assert!(place.zip(first).is_none_or(|(place, first)| has(place, first as i64)), "time {}", time);
         }
-    }
-}
-
-/// Goal: a consumer whose position was lost gets every later record.
-#[test]
-fn offsets_jump_over_those_that_a_restore_may_have_lost() {
-    let mut log = Log::new();
-    let produce = |log: &mut Log, sequence| {
-        let batch = batch(Some((7, 0, sequence)), &[(1, &b"x"[..]); 10]);
-        log.apply(&NEVER.append(&batch, AppendMode { skips_lost: true, ..RELEASED }))
-            .map(|it| it.base_offset)
-    };
-    assert_eq!(produce(&mut log, 0), Ok(0));
-    log.restore(5_000);
-    assert_eq!(produce(&mut log, 50), Err(ErrorCode::UNKNOWN_PRODUCER_ID));
-    assert_eq!(
-        log.ask(Query::default()).end,
-        10,
-        "a reader reaches the end until there is a new record"
-    );
-    assert_eq!(
-        [10, 10, 20].map(|sequence| produce(&mut log, sequence)),
-        [Ok(5_000), Ok(5_000), Ok(5_010)]
-    );
-    for trim in [0, 10] {
-        log.apply(&Trim { offset: trim, ..Trim::default() }.command()).unwrap();
-        let found = log.ask(Query { offset: Some(50), counted_from: Some(4), ..Query::default() });
-        assert_eq!((found.start, found.place.unwrap().segment.base), (trim, 5_000));
-        assert_eq!(found.records, Some(if trim == 0 { 26 } else { 20 }));
-    }
-}
-
-#[test]
-fn a_producer_may_skip_the_batches_that_a_restore_has_lost_but_no_others() {
-    let mut log = Log::new();
-    let produce = |log: &mut Log, sequence| {
-        let mode = AppendMode { may_be_first: true, skips_lost: true, ..RELEASED };
-        let batch = batch(Some((7, 0, sequence)), &[(1, &b"x"[..])]);
-        log.apply(&NEVER.append(&batch, mode)).map(|it| it.base_offset)
-    };
-    assert_eq!([3, 9].map(|sequence| produce(&mut log, sequence)), [Ok(0), OUT_OF_ORDER]);
-    log.restore(5_000);
-    assert_eq!(
-        [2, 3, 9, 9, 11].map(|sequence| produce(&mut log, sequence)),
-        [OUT_OF_ORDER, Ok(0), Ok(5_000), Ok(5_000), OUT_OF_ORDER]
-    );
-}
-
-/// Goal: a producer loses no batch in a restored copy of its topic, where it begins at sequence 0 again.
-#[test]
-fn producers_count_as_new_only_in_the_state_of_another_group() {
-    let produce = |log: &mut Log, epoch, sequence| {
-        let batch = batch(Some((7, epoch, sequence)), &[(1, &b"x"[..])]);
-        let mode = AppendMode { skips_lost: true, ..RELEASED };
-        log.apply(&NEVER.append(&batch, mode)).map(|it| it.base_offset)
-    };
-    let resume = |log: &mut Log, after, is_of_other_group| {
-        let mut restore = polyraft::Restore::new(LogIndex::new(1), LogIndex::new(after));
-        restore.is_of_other_group = is_of_other_group;
-        log.state.set_last_restore(restore);
-        log.restore(after);
-        log.reopen();
-    };
-    // The row has the first batch, or has dropped it.
-    for old_batches in [3, 20] {
-        let mut log = Log::new();
-        for sequence in 0..old_batches {
-            produce(&mut log, 1, sequence).unwrap();
-        }
-        resume(&mut log, 5_000, true);
-        resume(&mut log, 6_000, false);
-        assert_eq!(produce(&mut log, 0, 0), Err(ErrorCode::INVALID_PRODUCER_EPOCH));
-        for overtaking in [old_batches - 1, old_batches] {
-            assert_eq!(produce(&mut log, 1, overtaking), Err(ErrorCode::UNKNOWN_PRODUCER_ID));
-        }
-        let offsets = [0, 0, 1, 2, 1].map(|sequence| produce(&mut log, 1, sequence));
-        assert_eq!(offsets, [6_000, 6_000, 6_001, 6_002, 6_001].map(Ok));
-        resume(&mut log, 7_000, false);
-        assert_eq!([0, 3].map(|sequence| produce(&mut log, 1, sequence)), [Ok(6_000), Ok(7_000)]);
     }
 }
 

@@ -9,6 +9,7 @@
 //! Not here: offsets, sequence numbers and storage (`partition`).
 //! Source: "Message Format" in Kafka's documentation; KIP-98.
 
+mod checksum;
 mod deflater;
 mod fingerprint;
 mod header;
@@ -23,6 +24,7 @@ pub mod testing;
 mod tests;
 mod validation;
 
+pub use checksum::Checksum;
 pub use fingerprint::fingerprint;
 pub use header::{BatchHeader, HEADER_BYTES};
 pub use lookup::{first_at_or_after, latest_from};

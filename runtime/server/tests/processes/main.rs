@@ -8,6 +8,7 @@ mod dev;
 mod fenced;
 mod growth;
 mod idle_clients;
+mod kafka_restores;
 mod kafka_topics;
 mod kafka_users;
 mod log;

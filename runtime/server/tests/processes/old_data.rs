@@ -9,8 +9,8 @@
 //! has a digest of each keyspace, as the JSON gateway lists it. [`topics_and_backup`] has the release after that.
 
 mod kafka_client;
-mod kafka_connection;
-mod kafka_records;
+pub mod kafka_connection;
+pub mod kafka_records;
 mod topics_and_backup;
 
 use std::collections::BTreeMap;

@@ -132,7 +132,7 @@ impl Rollout {
 }
 
 /// This build, which holds the cluster version if one is given. The files stay valid for releases that lack the key.
-fn new_binary(hold: Option<u32>) -> Command {
+pub fn new_binary(hold: Option<u32>) -> Command {
     let mut command = polyraft(&[]);
     command.envs(hold.map(|version| ("POLYRAFT_CLUSTER__HOLD_VERSION", version.to_string())));
     command

@@ -1,4 +1,4 @@
-//! A connection to Kafka's port as the stored user, by a codec that is not ours.
+//! A connection to Kafka's port, by a codec that is not ours.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -16,10 +16,16 @@ use crate::process::DEADLINE;
 pub struct Connection(TcpStream);
 
 impl Connection {
-    /// Signs in with SCRAM-SHA-256 (RFC 5802). `None` if the node refuses, or does not listen yet.
+    /// `None` if the node does not listen yet.
+    pub fn without_user(address: SocketAddr) -> Option<Self> {
+        let stream = TcpStream::connect(address).ok()?;
+        stream.set_read_timeout(Some(DEADLINE)).expect("it is not zero");
+        Some(Self(stream))
+    }
+
+    /// Signs in as the stored user with SCRAM-SHA-256 (RFC 5802). `None` also if the node refuses.
     pub fn open(address: SocketAddr, password: &str) -> Option<Self> {
-        let mut connection = Self(TcpStream::connect(address).ok()?);
-        connection.0.set_read_timeout(Some(DEADLINE)).expect("it is not zero");
+        let mut connection = Self::without_user(address)?;
         let handshake = SaslHandshakeRequest::default().with_mechanism("SCRAM-SHA-256".into());
         succeeded(connection.call(1, &handshake)?.error_code)?;
         let first = "n=shop,r=client-nonce";
