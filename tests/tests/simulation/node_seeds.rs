@@ -131,11 +131,8 @@ fn retries_duties_and_feeds_repeat_nothing() {
 #[test]
 fn restored_books_balance_and_no_consumer_skips() {
     let backups = ["backed up", "backup interrupted", "pruned", "restored in place", "new cluster"];
-    assert_holds(
-        Workload::Backups,
-        12,
-        &[&backups[..], &["topic restored", "recovered", "node replaced"]].concat(),
-    );
+    let others = ["topic restored", "recovered", "node replaced", "retried in a lost partition"];
+    assert_holds(Workload::Backups, 16, &[&backups[..], &others].concat());
 }
 
 #[test]

@@ -160,7 +160,7 @@ impl Sabotage {
         Self::Service(ServiceMutation::LastBatchDropped),
         Self::Service(ServiceMutation::OldIdReachesNewTopic),
         Self::Service(ServiceMutation::OtherSequencesKept),
-        Self::Service(ServiceMutation::OwnSequencesForgotten),
+        Self::Service(ServiceMutation::RestoredRetriesAppended),
     ];
 
     const OF_TRANSACTIONS: &[Self] = &[
@@ -224,6 +224,8 @@ impl Sabotage {
         Self::Code(Mutation::PrunedAfterLoss),
         Self::Code(Mutation::ZonesIgnored),
         Self::Service(ServiceMutation::LostOffsetsReused),
+        Self::Service(ServiceMutation::OwnSequencesForgotten),
+        Self::Service(ServiceMutation::RestoredRetriesAppended),
     ];
 
     /// The variants that a workload must catch.

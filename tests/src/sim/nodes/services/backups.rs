@@ -4,7 +4,7 @@
 //! seed → five nodes in three zones, under load → a backup → three of: a backup (whole, partial, interrupted, pruning, beside a
 //!        crash), a restore (in place, of one topic, into a new cluster), a recovery, a drain, growth and a removal
 //! after each: every group has its voters, any one zone may fail, the books balance, nothing is lost that no plan has announced,
-//!             and the consumers get every record that was acknowledged since the last loss
+//!             the consumers get every record that was acknowledged since the last loss, and no retry is doubled
 //! ```
 //!
 //! Backups are real files, written by the simulator's own thread.
@@ -12,6 +12,7 @@
 mod bank;
 mod operator;
 mod records;
+mod retries;
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -41,6 +42,8 @@ struct Operator {
     clients: Vec<JoinHandle<()>>,
     /// The backups that were finished, the oldest first.
     taken: Vec<operator::Taken>,
+    /// Batches that the last backup has.
+    unanswered: Vec<retries::Unanswered>,
 }
 
 pub async fn play(run: Run) -> Report {
@@ -51,9 +54,17 @@ pub async fn play(run: Run) -> Report {
     options.settings.flush_interval = Duration::from_millis(world.dice.pick(&[20, 100, 500]));
     options.settings.balance.interval = Duration::from_secs(3);
     let folder = TempDir::new_in("/dev/shm").or_else(|_| TempDir::new()).expect("there is room");
-    let (books, records, clients, taken) = Default::default();
-    let mut this =
-        Operator { world, began: Instant::now(), folder, books, records, clients, taken };
+    let (books, records, clients, taken, unanswered) = Default::default();
+    let mut this = Operator {
+        world,
+        began: Instant::now(),
+        folder,
+        books,
+        records,
+        clients,
+        taken,
+        unanswered,
+    };
     this.bootstrap().await;
     this.api().add_group(bank::PINNED, first_nodes(3)).await.expect("nothing has failed yet");
     this.check().await;
@@ -181,6 +192,7 @@ impl Operator {
         }
         self.records.assert_none_skipped(&progress);
         self.settle().await;
+        Box::pin(self.retry_unanswered()).await;
         self.books.assert_balanced().await;
         let acknowledged = self.books.acknowledged.borrow().clone();
         self.books.assert_has(&acknowledged).await;

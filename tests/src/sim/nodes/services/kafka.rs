@@ -6,7 +6,7 @@ mod compaction;
 mod consumer;
 pub(super) mod link;
 mod newcomer;
-mod producer;
+pub(super) mod producer;
 pub(super) mod records;
 mod stalled_senders;
 mod transactions;

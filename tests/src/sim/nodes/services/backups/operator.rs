@@ -68,6 +68,7 @@ impl Operator {
 
     /// Sometimes another node crashes meanwhile, and stays down.
     pub(super) async fn back_up_all(&mut self) {
+        Box::pin(self.leave_unanswered()).await;
         let (api, folder, mut options) =
             (self.api(), self.folder.path().to_owned(), self.backup_options());
         options.keep = NonZeroUsize::new(self.world.dice.below(3) as usize);
@@ -195,6 +196,7 @@ impl Operator {
                 self.crash(node).await;
             }
             self.bootstrap().await;
+            self.note_new_cluster();
             self.records.find_coordinator(&mut 0).await;
             self.taken.last_mut().expect("the run begins with one").must_stay = true;
         }
@@ -221,11 +223,23 @@ impl Operator {
         self.world.note("topic restored", String::new);
     }
 
+    /// Any three nodes, or those of one of Kafka's partitions.
+    fn victims(&mut self) -> [NodeId; 3] {
+        let (mut nodes, registry) = (self.world.running(), self.api().metadata());
+        if self.world.dice.per_mille(400) {
+            let topic = registry.topic(records::TOPIC).expect("nobody deletes it");
+            let group = registry.partition(topic, 0).expect("it is settled");
+            nodes.retain(|node| {
+                self.world.node(*node).api.group_by_id(group).is_some_and(|it| it.is_here())
+            });
+        }
+        [(); 3].map(|()| nodes.remove(self.world.dice.below(nodes.len() as u64) as usize))
+    }
+
     /// Three nodes are destroyed, after the others were cut off for a while.
     async fn recover(&mut self) {
-        let mut survivors = self.world.running();
-        let dead = [(); 3]
-            .map(|()| survivors.remove(self.world.dice.below(survivors.len() as u64) as usize));
+        let (dead, mut survivors) = (self.victims(), self.world.running());
+        survivors.retain(|node| !dead.contains(node));
         self.world.set_cut(survivors);
         self.world.pass_up_to(6_000).await;
         for node in dead {
@@ -280,6 +294,7 @@ impl Operator {
         let mut lost = api.health().await.lost_partitions();
         if !lost.is_empty() && self.world.dice.per_mille(500) {
             api.recreate_partitions(&std::mem::take(&mut lost)).await.expect("every node runs");
+            self.unanswered.clear();
             self.world.note("recreated", String::new);
         }
         lost.extend(
@@ -288,6 +303,10 @@ impl Operator {
         if !lost.is_empty() {
             self.restore(&Vec::from_iter(lost.iter().map(String::as_str)), false).await;
             self.world.note("lost groups restored", String::new);
+            let is_kafkas = |title: &String| title.split('/').next() == Some(records::TOPIC);
+            if lost.iter().any(is_kafkas) && !self.unanswered.is_empty() {
+                self.world.note("retried in a lost partition", String::new);
+            }
         }
     }
 

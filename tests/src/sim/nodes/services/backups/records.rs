@@ -15,10 +15,9 @@ use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestTopic;
-use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::{
-    FetchRequest, FindCoordinatorRequest, GroupId, OffsetCommitRequest, OffsetFetchRequest,
-    ProduceRequest,
+    FetchRequest, FindCoordinatorRequest, GroupId, InitProducerIdRequest, OffsetCommitRequest,
+    OffsetFetchRequest,
 };
 use kafka_protocol::protocol::{Request, StrBytes};
 use kafka_protocol::records::RecordBatchDecoder;
@@ -32,6 +31,7 @@ use tokio::time::{sleep, timeout};
 use crate::harness::memory_node::MemoryNode;
 pub use crate::sim::nodes::services::kafka::TOPIC;
 use crate::sim::nodes::services::kafka::link::{decoded, framed, topic};
+use crate::sim::nodes::services::kafka::producer;
 use crate::sim::nodes::services::kafka::records::Record;
 use crate::sim::nodes::services::tasks::Tasks;
 
@@ -112,26 +112,28 @@ impl Records {
         self.call(place, (1, &FindCoordinatorRequest::default().with_key(GROUP)), Some).await;
     }
 
+    /// The batch's offset, if it is acknowledged.
+    pub async fn append(&self, place: &mut usize, partition: usize, batch: Bytes) -> Option<i64> {
+        let request = producer::request(partition as i32, batch).with_timeout_ms(1_000);
+        self.call(place, (8, &request), |answer| {
+            let answer = answer.responses.first()?.partition_responses.first()?;
+            (answer.error_code == 0).then_some(answer.base_offset)
+        })
+        .await
+    }
+
+    pub async fn new_producer_id(&self, place: &mut usize) -> Option<i64> {
+        let request = InitProducerIdRequest::default().with_transactional_id(None);
+        self.call(place, (4, &request), |it| (it.error_code == 0).then_some(it.producer_id.0)).await
+    }
+
     pub async fn produce(self: Rc<Self>, partition: usize) {
         let mut place = 0;
         loop {
             self.seen.borrow_mut().last_number += 1;
             let number = self.seen.borrow().last_number;
             let batch = Record { producer: 0, number }.batch(-1, -1);
-            let data = PartitionProduceData::default()
-                .with_index(partition as i32)
-                .with_records(Some(batch));
-            let data =
-                TopicProduceData::default().with_name(topic()).with_partition_data(vec![data]);
-            let request = ProduceRequest::default()
-                .with_acks(-1)
-                .with_timeout_ms(1_000)
-                .with_topic_data(vec![data]);
-            let sent = self.call(&mut place, (8, &request), |answer| {
-                let answer = answer.responses.first()?.partition_responses.first()?;
-                (answer.error_code == 0).then_some(answer.base_offset)
-            });
-            if let Some(offset) = sent.await {
+            if let Some(offset) = self.append(&mut place, partition, batch).await {
                 let seen = &mut *self.seen.borrow_mut();
                 seen.acknowledged[partition].insert(number);
                 seen.ends[partition] = offset + 1;

@@ -1,7 +1,7 @@
 //! A compacted topic: one writer, and readers that read it from its start again and again.
 //!
 //! Between the short faults, one node's segments are damaged and a backup is taken. In the end that is restored, in place or after
-//! the topic's deletion. The old producer retries its last batch, or begins again. Then a new topic of its name replaces it.
+//! the topic's deletion. The old producer retries its last batch, and may begin again. Then a new topic of its name replaces it.
 //! Only what clients fetch is judged, since a wrong cleaner damages all replicas alike.
 
 mod disasters;
@@ -142,8 +142,8 @@ impl Simulated for Compaction {
 }
 
 impl Compaction {
-    /// Writes to a restored log, which must reach `saved_end`. The producer of its last batch begins at sequence 0 if it has seen the
-    /// topic deleted. Otherwise it retries that batch, and a new producer follows.
+    /// Writes to a restored log, which must reach `saved_end`. The producer of its last batch retries that. It then begins at
+    /// sequence 0 if it has seen the topic deleted; otherwise a new producer follows.
     async fn resume(&self, saved_end: i64, was_deleted: bool) {
         let shared = &self.kafka.shared;
         let mut link = Link::new(shared.clone(), USER, shared.clients.any_node());
@@ -156,7 +156,7 @@ impl Compaction {
         self.history.borrow_mut().restored(end);
         let last = (self.history.borrow().batches.range(..end).next_back())
             .map(|(first, (id, batch))| (*first, *id, batch.clone()));
-        if let Some((first, _, batch)) = last.as_ref().filter(|_| !was_deleted) {
+        if let Some((first, _, batch)) = &last {
             let base_offset = append(&mut link, batch, *first).await;
             assert_eq!(base_offset, *first, "a retry is doubled");
             shared.clients.note("retried after a restore", String::new);

@@ -38,7 +38,7 @@ struct Producer {
     next: Record,
 }
 
-pub async fn run(shared: Rc<Shared>, client: Client) {
+pub(super) async fn run(shared: Rc<Shared>, client: Client) {
     let link = Link::new(shared.clone(), USER, shared.clients.any_node());
     let (next, (open, in_flight)) =
         (Record { producer: client.number, number: 0 }, Default::default());

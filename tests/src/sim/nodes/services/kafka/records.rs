@@ -46,6 +46,11 @@ impl Record {
 
     /// A batch of its own. Without idempotence the id and the sequence are -1.
     pub fn batch(self, producer_id: i64, sequence: i32) -> Bytes {
+        self.batch_at(1, producer_id, sequence)
+    }
+
+    /// The same with this timestamp.
+    pub fn batch_at(self, timestamp: i64, producer_id: i64, sequence: i32) -> Bytes {
         let mut value = BytesMut::new();
         value.put_u8(self.producer);
         value.put_u32(self.number);
@@ -59,7 +64,7 @@ impl Record {
             timestamp_type: TimestampType::Creation,
             offset: 0,
             sequence,
-            timestamp: 1,
+            timestamp,
             key: None,
             value: Some(value.into()),
             headers: Default::default(),
