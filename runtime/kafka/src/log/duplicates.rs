@@ -5,62 +5,79 @@
 //!
 //! Promise: no batch is acknowledged whose records the partition does not have.
 
-use bytes::Bytes;
-use polyraft::TopicId;
+use polyraft::{ReadError, Term};
 
-use super::Replica;
 use super::produce::refusal;
-use crate::partition::{AppendMode, Partition};
+use super::{Replica, code_of_read};
+use crate::cluster::leader_epoch;
+use crate::partition::{AppendMode, Query};
 use crate::protocol::ErrorCode;
 use crate::records::{BatchHeader, Checksum, Invalid};
 
 /// A batch that may be taken for a duplicate of one from before a restore.
 pub struct DuplicateCheck {
-    partition: Partition,
-    topic: TopicId,
-    batch: Bytes,
-    /// Only the original of such a duplicate has a lower offset.
-    until: i64,
+    replica: Replica,
+    checksum: Checksum,
+    skips_lost: bool,
+    /// The log's end and its `lost_until` before the batch.
+    before: (i64, i64),
 }
 
 impl DuplicateCheck {
     /// Call it before the batch is submitted. `None` if it needs no check.
-    pub fn of(
+    pub(super) fn of(
         replica: &Replica,
-        (header, batch): (&BatchHeader, &Bytes),
+        (header, batch): (&BatchHeader, &[u8]),
         mode: AppendMode,
     ) -> Option<Box<Self>> {
         if mode.keeps_checksum || header.producer_id < 0 {
             return None;
         }
-        let (summary, topic) = (replica.tail.summary(), replica.tail.topic);
-        let until = summary.end.min(summary.lost_until);
-        (until > 0).then(|| {
-            Box::new(Self {
-                partition: replica.partition.clone(),
-                topic,
-                batch: batch.clone(),
-                until,
-            })
-        })
+        let summary = replica.tail.summary();
+        Some(Box::new(Self {
+            replica: replica.clone(),
+            checksum: Checksum::of(batch, replica.tail.topic.get())?,
+            skips_lost: mode.skips_lost,
+            before: (summary.end, summary.lost_until),
+        }))
     }
 
     /// Whether the batch may be acknowledged with this offset.
-    pub async fn run(self: Box<Self>, base_offset: i64) -> Result<(), Invalid> {
-        if base_offset >= self.until {
-            return Ok(());
-        }
-        let found = self.partition.header_from(base_offset).await;
-        let found = found.map_err(|it| refusal(ErrorCode::NOT_ENOUGH_REPLICAS, it.to_string()))?;
-        let checksum = found.and_then(|(_, header)| Checksum::of(&header, self.topic.get()));
-        if checksum.is_some_and(|it| it.is_of(&self.batch, self.topic.get())) {
+    pub async fn run(self: Box<Self>, offset: i64) -> Result<(), Invalid> {
+        let is_stored = async { Ok(!self.is_restored(offset).await? || self.is_at(offset).await?) };
+        if is_stored.await.map_err(|error| refusal(code_of_read(error), ""))? {
             return Ok(());
         }
         let advice = format!(
-            "the batch has the sequence of another one at offset {base_offset}, from before a restore: restart the producer, or raise the cluster version to {}",
+            "the batch has the sequence of the one at offset {offset}, from before a restore, and may differ from it: restart the producer, or raise the cluster version to {}",
             AppendMode::WITH_CHECKSUMS
         );
         // After an error of sequence, clients would send it again behind later batches.
         Err(refusal(ErrorCode::INVALID_RECORD, advice))
+    }
+
+    /// Whether the batch at `offset` is from before the last restore or recovery.
+    async fn is_restored(&self, offset: i64) -> Result<bool, ReadError> {
+        let (tail, (end, lost_before)) = (&self.replica.tail, self.before);
+        let lost_until = tail.summary().lost_until;
+        if offset >= lost_until || offset >= end && lost_until == lost_before {
+            return Ok(false);
+        }
+        if self.skips_lost {
+            return Ok(true);
+        }
+        // Offsets have not jumped, but the term has: to the milliseconds of the restore.
+        let first_epoch = leader_epoch(tail.topic, Term::new(lost_until as u64 / 1_000));
+        let query = Query { epoch: Some(first_epoch - 1), ..Query::default() };
+        let found = self.replica.partition.ask_stale(query).await?;
+        Ok(found.epoch_after.is_none() || offset < found.epoch_after_start)
+    }
+
+    /// False also if the batch at `offset` has been removed.
+    async fn is_at(&self, offset: i64) -> Result<bool, ReadError> {
+        let Replica { partition, tail, .. } = &self.replica;
+        let query = Query { offset: Some(offset), ..Query::default() };
+        let Some(place) = partition.ask_stale(query).await?.place else { return Ok(false) };
+        Ok(self.checksum.is_of(&partition.read(place, offset, 0).await?, tail.topic.get()))
     }
 }

@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use polyraft::ReadError;
 
-use super::{Partition, Place};
+use super::{Found, Partition, Place, Query};
 use crate::records::{BatchHeader, HEADER_BYTES};
 use crate::topic_settings::MESSAGE_BYTES_MAX;
 
@@ -80,7 +80,12 @@ impl LargeBatch {
         let Some(offset) = BatchHeader::parse(&self.header).map(|it| it.base_offset) else {
             return Ok(None);
         };
-        let found = self.partition.header_from(offset).await?;
-        Ok(found.filter(|(_, header)| *header == self.header).map(|(place, _)| place))
+        let query = Query { offset: Some(offset), ..Query::default() };
+        let Some(near) = self.partition.ask_stale(query).await?.place else { return Ok(None) };
+        let Found::Larger(place, _) = self.partition.read_within(near, offset, 0).await? else {
+            return Ok(None);
+        };
+        let is_same = self.partition.read_bytes(place, 0, HEADER_BYTES).await? == self.header;
+        Ok(is_same.then_some(place))
     }
 }

@@ -158,16 +158,6 @@ impl Partition {
         )
     }
 
-    /// The place and the header of the first batch that reaches `offset`, as this node's replica has it.
-    pub async fn header_from(&self, offset: i64) -> Result<Option<(Place, Bytes)>, ReadError> {
-        let query = Query { offset: Some(offset), ..Query::default() };
-        let Some(near) = self.ask_stale(query).await?.place else { return Ok(None) };
-        let Found::Larger(place, _) = self.read_within(near, offset, 0).await? else {
-            return Ok(None);
-        };
-        Ok(Some((place, self.read_bytes(place, 0, HEADER_BYTES).await?)))
-    }
-
     pub async fn producers(&self) -> Result<Producers, ReadError> {
         self.decode(self.group.read(vec![PRODUCERS_QUERY]).await?)
     }

@@ -3,7 +3,7 @@
 //! To a client, a topic that returns after its deletion, under another name or in another cluster may be a new one, where it begins
 //! at sequence 0 again. Or it still retries a batch that the backup has. Sequences do not tell the two apart, so the records do.
 //!
-//! Promise: a batch counts as a duplicate there only if the topic has its records, from the same producer and under the same sequence.
+//! Promise: a batch counts as a duplicate there only if the topic has its records and their timestamps, from the same producer and under the same sequence.
 
 use polyraft::{ApplyError, State};
 use polyraft_service::mutation::Mutation;
@@ -73,10 +73,5 @@ pub(super) fn original(
         }
         kept => kept,
     };
-    let is_repeated = |checksum: Checksum| match header.base_sequence {
-        0 => checksum.is_of(arrival.batch, topic),
-        // No producer begins here, and kafkajs gives its retries new timestamps.
-        _ => checksum.has_records_of(arrival.batch, topic),
-    };
-    Ok(checksum.is_some_and(is_repeated).then_some(stored))
+    Ok(checksum.is_some_and(|it| it.is_of(arrival.batch, topic)).then_some(stored))
 }

@@ -117,8 +117,7 @@ fn a_retry_from_before_the_backup_is_stored_once_even_if_its_records_are_removed
     assert_eq!(log.append(&sent(0, 1, b"old"), NEWEST), Ok(0));
     assert_eq!(log.append(&sent(1, 1, b"old"), NEWEST), UNKNOWN, "it may overtake a new batch");
     assert_eq!(log.append(&sent(1, 1, b"old"), AGAIN), Ok(1));
-    assert_eq!(log.append(&sent(2, 9, b"old"), AGAIN), Ok(2), "with a new timestamp");
-    assert_eq!(log.append(&sent(2, 1, b"new"), AGAIN), Ok(NEW));
+    assert_eq!(log.append(&sent(2, 9, b"old"), AGAIN), Ok(NEW), "equal values are no proof");
 }
 
 #[test]

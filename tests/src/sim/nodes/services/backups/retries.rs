@@ -54,8 +54,8 @@ impl Operator {
         for Unanswered { partition, id, sequence, offset, is_of_this_cluster } in
             self.unanswered.clone()
         {
-            // As kafkajs does. In another cluster, a first batch with a new timestamp is a new one.
-            let timestamp = if is_of_this_cluster || sequence > 0 { 2 } else { 1 };
+            // As kafkajs does. In another cluster, a batch with a new timestamp is a new one.
+            let timestamp = if is_of_this_cluster { 2 } else { 1 };
             let retried = self.append(partition, RECORD.batch_at(timestamp, id, sequence)).await;
             assert_eq!(retried, offset, "a retry is doubled");
         }
