@@ -195,7 +195,7 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), CommandError> {
         print(&format!("the earlier data of these is deleted:{titles}\n"))?;
     }
     print(
-        "users and passwords are the backup's; see `polyraft keyspace reset-root` and `polyraft kafka user set`\n",
+        "restored users and passwords are the backup's; see `polyraft keyspace reset-root` and `polyraft kafka user set`\n",
     )?;
     print(&format!("groups restored: {restored}{skipped}; {took:.1} s\n"))?;
     check_replicas(&done)
