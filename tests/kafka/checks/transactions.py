@@ -1,6 +1,7 @@
 """Transactions of librdkafka and kafkajs, which speak the older protocol, and of Java, which speaks that of KIP-890."""
 
 import contextlib
+import json
 import os
 import shutil
 import subprocess
@@ -13,7 +14,7 @@ from checks.applications import kill_each_node, running
 from checks.confluent import consumer, create, produce, receive, send, settings
 from checks.java_tools import tool
 from checks.rig import WAIT_S, Brokers, Rig, contains, equal, eventually, refused, run, unique, values
-from raw_client import Client
+from raw_client import Client, crc32c
 from tools import HERE, SMALL_JVM, cached, jars, java_tool
 
 COMMITTED = {"isolation.level": "read_committed"}
@@ -131,7 +132,11 @@ def kafkajs(brokers: Brokers) -> None:
         run(["npm", "install", "--no-audit", "--no-fund", "--ignore-scripts"], cwd=folder)
 
     modules = cached("kafkajs", [source / "package.json"], install) / "node_modules"
-    run(["node", str(source / "transactions.cjs"), brokers.bootstrap, create(brokers)], env={**os.environ, "NODE_PATH": str(modules)})
+    topic, cluster, moves = create(brokers), brokers.cluster, []
+    if cluster is not None:
+        move = ("topic", "move-leader", "__transaction_state", "--partition", crc32c(topic.encode()) % 16)
+        moves = [cluster.command(*move, "--to", node) for node in 2 * brokers.ids]
+    run(["node", str(source / "transactions.cjs"), brokers.bootstrap, topic, json.dumps(moves)], env={**os.environ, "NODE_PATH": str(modules)})
 
 
 def copy_with_flink(rig: Rig, brokers: Brokers, naming: str) -> None:

@@ -1,10 +1,14 @@
-// Aborts, commits and fences with kafkajs, and reads the result. Arguments: brokers, and an empty topic with one partition.
+// Aborts, commits and fences with kafkajs, and reads the result. Arguments: brokers, an empty topic with one partition,
+// and a JSON list of commands that move the coordinator.
 
 const assert = require("node:assert/strict");
+const { execFile } = require("node:child_process");
 const { argv } = require("node:process");
+const { setTimeout } = require("node:timers/promises");
+const { promisify } = require("node:util");
 const { Kafka, logLevel } = require("kafkajs");
 
-const [brokers, topic] = argv.slice(2);
+const [brokers, topic, moves] = argv.slice(2);
 const kafka = new Kafka({ brokers: brokers.split(","), logLevel: logLevel.NOTHING });
 
 async function connected() {
@@ -43,6 +47,21 @@ async function readUpTo(last) {
   return values;
 }
 
+/**
+ * kafkajs sends an EndTxn only once, so the new coordinator must take the first.
+ * @param {import("kafkajs").Producer} producer
+ */
+async function commitAcrossMoves(producer) {
+  // It asks brokers at random, so it soon has a connection to each.
+  for (let round = 0; round < 10; round++) await (await written(producer, "6")).commit();
+  for (const [program, ...rest] of JSON.parse(moves)) {
+    const transaction = await written(producer, "7");
+    await promisify(execFile)(program, rest);
+    await setTimeout(2000);
+    await transaction.commit();
+  }
+}
+
 async function main() {
   const [old, successor, admin] = [await connected(), await connected(), kafka.admin()];
   await (await written(old, "1")).abort();
@@ -55,6 +74,7 @@ async function main() {
   assert.deepEqual(await readUpTo("4"), ["2", "4"]);
   const [{ partitions }] = await admin.fetchOffsets({ groupId: topic, topics: [topic] });
   assert.equal(partitions[0].offset, "4");
+  await commitAcrossMoves(successor);
   await Promise.all([old, successor, admin].map((it) => it.disconnect()));
 }
 

@@ -33,6 +33,11 @@ struct Search {
     end: Instant,
 }
 
+/// The transactional id in a request of a version with one key. Clients that take a new epoch for each transaction use later ones.
+pub fn older_clients_id(request: &FindCoordinatorRequest) -> Option<&str> {
+    (request.key_type == TRANSACTION_KEY && !request.key.is_empty()).then_some(&request.key)
+}
+
 /// The first call for a type of key creates its internal topic.
 pub async fn find_coordinator(
     cluster: &Arc<Cluster>,

@@ -33,7 +33,7 @@ mod user_calls;
 pub use acls::{create_acls, delete_acls, describe_acls};
 pub use alter_configs::{alter_configs, incremental_alter_configs};
 pub use brokers::describe_cluster;
-pub use coordinators::find_coordinator;
+pub use coordinators::{find_coordinator, older_clients_id};
 pub use create_partitions::create_partitions;
 pub use create_topics::create_topics;
 pub use delete_topics::delete_topics;

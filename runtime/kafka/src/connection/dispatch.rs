@@ -12,15 +12,18 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::frames::Frame;
+use super::handover::Handover;
 use super::{End, ListenerRules, Pending, Reply, Server};
 use super::{redirect, versions};
 use crate::admin;
 use crate::audit;
 use crate::cluster::{Unavailable, Users, WITH_TRANSACTIONS};
+use crate::log::ADDS_PARTITIONS;
 use crate::log::order::ProduceOrder;
 use crate::log::produce::Source;
 use crate::log::read_ahead::ReadAhead;
 use crate::metrics::{CloseReason, METERS};
+use crate::protocol::add_partitions_to_txn::AddPartitionsToTxnRequest;
 use crate::protocol::api_versions::ApiVersionsRequest;
 use crate::protocol::end_txn::EndTxnRequest;
 use crate::protocol::fetch::FetchRequest;
@@ -32,7 +35,7 @@ use crate::protocol::{
     encode_response,
 };
 use crate::security::{Caller, Session};
-use crate::transactions::{self, LateEnds, Transactions};
+use crate::transactions::{self, LateEnds, RAISES_EPOCH, Transactions};
 
 /// Delays the answer to a wrong password.
 const REFUSAL_PAUSE: Duration = Duration::from_millis(100);
@@ -48,6 +51,7 @@ pub struct Dispatcher {
     order: ProduceOrder,
     ahead: Arc<ReadAhead>,
     ends: Arc<LateEnds>,
+    pub handover: Handover,
     opened: Instant,
     stop: watch::Receiver<bool>,
 }
@@ -134,7 +138,8 @@ impl Dispatcher {
         let (order, opened) = (ProduceOrder::default(), Instant::now());
         let (ahead, stop) = (Arc::default(), connection.stop.clone());
         let ends = Arc::new(LateEnds::new(&server.logs.transactions));
-        Self { server, rules, certified, session: Some(session), order, ahead, ends, opened, stop }
+        let (session, handover) = (Some(session), Handover::default());
+        Self { server, rules, certified, session, order, ahead, ends, handover, opened, stop }
     }
 
     pub fn is_authenticated(&self) -> bool {
@@ -194,6 +199,7 @@ impl Dispatcher {
                     ApiKey::AddPartitionsToTxn | ApiKey::AddOffsetsToTxn | ApiKey::EndTxn => {
                         self.transact(call, caller)
                     }
+                    ApiKey::FindCoordinator => self.find_coordinator(call, caller),
                     _ => handle(self.server.clone(), call, caller, self.opened),
                 }
             }
@@ -246,6 +252,11 @@ impl Dispatcher {
 
     async fn produce(&mut self, mut call: Call, caller: &Caller) -> Result<Pending, End> {
         let request: ProduceRequest = call.request()?;
+        if let Some(id) =
+            request.transactional_id.as_ref().filter(|_| call.version < ADDS_PARTITIONS)
+        {
+            self.handover.follow((&self.server.logs.transactions, &self.ends), caller, id);
+        }
         let is_answered = request.acks != 0;
         let (sent_after, is_contended) = (call.frame.sent_after, &|| call.frame.is_contended());
         let source = Source { order: &mut self.order, sent_after, is_contended };
@@ -266,20 +277,32 @@ impl Dispatcher {
         }))
     }
 
+    fn find_coordinator(&mut self, call: Call, caller: Caller) -> Result<Pending, End> {
+        let request = decode_request(call.frame.bytes.clone(), call.version)?;
+        if let Some(id) = admin::older_clients_id(&request) {
+            self.handover.follow((&self.server.logs.transactions, &self.ends), &caller, id);
+        }
+        handle(self.server.clone(), call, caller, self.opened)
+    }
+
     /// The calls that depend on what the connection has done before.
-    fn transact(&self, call: Call, caller: Caller) -> Result<Pending, End> {
+    fn transact(&mut self, call: Call, caller: Caller) -> Result<Pending, End> {
         let (all, ends, version) =
             (self.server.logs.transactions.clone(), self.ends.clone(), call.version);
         match call.key {
-            ApiKey::AddPartitionsToTxn => call.later(|it| async move {
-                all.add_partitions_to_txn((&caller, &ends), version, it).await
+            ApiKey::AddPartitionsToTxn => call.later(|it: AddPartitionsToTxnRequest| {
+                self.handover.follow((&all, &ends), &caller, &it.v3_and_below_transactional_id);
+                async move { all.add_partitions_to_txn((&caller, &ends), version, it).await }
             }),
             ApiKey::AddOffsetsToTxn => call.later(|it| async move {
                 all.add_offsets_to_txn((&caller, &ends), version, it).await
             }),
             _ => {
                 let mut call = call;
-                let request = call.request()?;
+                let request: EndTxnRequest = call.request()?;
+                if version < RAISES_EPOCH {
+                    self.handover.follow((&all, &ends), &caller, &request.transactional_id);
+                }
                 Ok(Box::pin(async move {
                     let response = all.end_txn((&caller, &ends), version, request).await;
                     let why =

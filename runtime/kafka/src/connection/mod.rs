@@ -11,6 +11,7 @@
 
 mod dispatch;
 mod frames;
+mod handover;
 mod redirect;
 #[cfg(test)]
 mod tests;
@@ -177,10 +178,12 @@ async fn read_requests(
     let turns = Arc::new(Semaphore::new(IN_FLIGHT_MAX as usize));
     loop {
         let served = async {
+            let (stopped, is_authenticated) = (dispatcher.stopped(), dispatcher.is_authenticated());
             let begun = tokio::select! {
                 biased;
-                () = dispatcher.stopped() => return Err(End::Quietly),
-                begun = frames.begin(dispatcher.is_authenticated()) => begun?,
+                () = stopped => return Err(End::Quietly),
+                begun = frames.begin(is_authenticated) => begun?,
+                end = dispatcher.handover.due() => return Err(end),
             };
             let is_produce = begun.bytes.starts_with(&ApiKey::Produce.code().to_be_bytes());
             let count = if is_produce { 1 } else { IN_FLIGHT_MAX };

@@ -27,6 +27,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
 use self::inflation::Inflation;
+pub use self::tickets::ADDS_PARTITIONS;
 use crate::cluster::{Cluster, TopicKey, leader_epoch};
 use crate::partition::{Answer, Partition, Query, Tail, Tails};
 use crate::protocol::ErrorCode;

@@ -1,12 +1,9 @@
 //! InitProducerId, AddPartitionsToTxn, AddOffsetsToTxn and EndTxn.
 
-use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::commands::{Change, Decide, Init};
-use super::row::AMBIGUOUS;
-use super::{PARTITIONS, Transactions, partition_of};
+use super::{LateEnds, Transactions};
 use crate::cluster::TopicKey;
 use crate::consumers;
 use crate::participant::{PartitionId, Producer};
@@ -20,47 +17,7 @@ use crate::security::{Caller, Operation, Resource};
 /// Of a transaction, as in Kafka.
 const TIMEOUTS_MS: RangeInclusive<i32> = 1..=900_000;
 /// From this version on, EndTxn raises the epoch.
-const RAISES_EPOCH: i16 = 5;
-/// Transactional ids that one connection remembers. For another it is as if it had added nothing.
-const REMEMBERED_MAX: usize = 256;
-
-/// The transactions that an EndTxn of an older client can mean on one connection. Such a request names none, and one that
-/// comes late on an abandoned connection would end the next. Source: KAFKA-17754.
-pub struct LateEnds {
-    /// What each coordinator had applied here when the connection was accepted.
-    applied: [u64; PARTITIONS as usize],
-    /// By id, the number of the transaction that it has added to last.
-    added: Mutex<BTreeMap<String, u64>>,
-}
-
-impl LateEnds {
-    pub fn new(transactions: &Transactions) -> Self {
-        let applied =
-            |index| transactions.group(index as u32).map_or(0, |it| it.status().applied.get());
-        Self { applied: std::array::from_fn(applied), added: Mutex::default() }
-    }
-
-    /// Whether the client must connect again, and repeat the request that has this answer.
-    pub fn must_reconnect(response: &EndTxnResponse) -> bool {
-        response.error_code == AMBIGUOUS
-    }
-
-    fn added(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
-        self.added.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn note(&self, id: &str, number: u64) {
-        let mut added = self.added();
-        if added.len() >= REMEMBERED_MAX && !added.contains_key(id) {
-            added.pop_first();
-        }
-        added.insert(id.to_owned(), number);
-    }
-
-    fn number_max(&self, id: &str) -> u64 {
-        self.applied[partition_of(id) as usize].max(self.added().get(id).copied().unwrap_or(0))
-    }
-}
+pub const RAISES_EPOCH: i16 = 5;
 
 /// Early versions of the calls have another code for a fenced producer.
 fn code_of<T>(outcome: &Result<T, ErrorCode>, knows_fenced: bool) -> ErrorCode {

@@ -3,6 +3,7 @@
 mod compaction;
 mod damage;
 mod guards;
+mod handover;
 mod hangs;
 mod large;
 mod order;
@@ -19,13 +20,14 @@ use tokio::task::JoinSet;
 
 use super::*;
 use crate::cluster::testing::{TestCluster, until};
-use crate::cluster::{Cluster, PARTITION_KIND};
+use crate::cluster::{Cluster, PARTITION_KIND, TRANSACTIONS_KIND};
 use crate::partition::{PartitionMachine, Tails, batches};
 use crate::protocol::fetch::*;
 use crate::protocol::produce::*;
 use crate::protocol::{ApiKey, ErrorCode, Request, decode_response, encode_request};
 use crate::records::testing::batch;
 use crate::retention::Retention;
+use crate::transactions::TransactionsMachine;
 
 const NONE: ErrorCode = ErrorCode::NONE;
 
@@ -56,6 +58,9 @@ impl Brokers {
         let cluster =
             TestCluster::start_with(nodes, sasl, move |node, group| -> Box<dyn StateMachine> {
                 let name = group.partition().unwrap();
+                if name.kind == TRANSACTIONS_KIND {
+                    return Box::<TransactionsMachine>::default();
+                }
                 let tail = opened[node as usize - 1].open(group.id(), name.topic, name.index);
                 wrap(name.index, PartitionMachine::new(tail))
             });
@@ -96,15 +101,18 @@ impl Brokers {
 
     /// Makes `node` the lasting leader of a partition, and connects to it.
     async fn lead(&self, node: u64, index: u32) -> Client {
-        let (group, id) = (self.partition(node, index).await, NodeId::new(node));
-        let runtime = &self.broker(node).node;
+        self.move_leader(&self.partition(node, index).await, node).await;
+        self.connect(node).await
+    }
+
+    async fn move_leader(&self, group: &GroupHandle, node: u64) {
+        let (runtime, id) = (&self.broker(node).node, NodeId::new(node));
         runtime.set_preferred_leader(group.id(), Some(id)).await.unwrap();
         until(async || runtime.move_leader(group.id(), id).await.ok()).await;
         until(async || {
             group.leadership().filter(|led| led.leader == id && !led.is_under_replicated())
         })
         .await;
-        self.connect(node).await
     }
 }
 

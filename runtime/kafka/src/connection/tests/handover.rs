@@ -1,0 +1,58 @@
+//! An older client's connections while its coordinator moves.
+
+use super::*;
+use crate::protocol::add_partitions_to_txn::*;
+use crate::protocol::end_txn::*;
+use crate::protocol::find_coordinator::*;
+use crate::protocol::init_producer_id::*;
+use crate::transactions::checked_partition_of;
+
+const ID: &str = "id";
+
+impl Client {
+    /// In a version of kafkajs.
+    async fn call_as_older<R: Request>(&mut self, request: &R) -> R::Response {
+        self.0.write_all(&encode_request(request, 1, 7, "test")).await.unwrap();
+        decode_response::<R>(self.frame().await.unwrap(), 1).unwrap().1
+    }
+}
+
+#[tokio::test]
+async fn a_connection_that_could_not_end_the_open_transaction_ends_before_its_client_tries() {
+    let brokers = Brokers::start(3, false, |it| it).await;
+    let topic = until(async || brokers.broker(1).transactions_topic().await.ok()).await;
+    let index = checked_partition_of(ID).unwrap();
+    let coordinator = until(async || brokers.broker(1).node.partition(&topic, index)).await;
+    brokers.move_leader(&coordinator, 1).await;
+    let (mut old, mut next) = (brokers.connect(1).await, brokers.connect(2).await);
+    let find = FindCoordinatorRequest { key: ID.into(), key_type: 1, ..Default::default() };
+    next.call_as_older(&find).await;
+
+    let init = InitProducerIdRequest {
+        transactional_id: Some(ID.into()),
+        transaction_timeout_ms: 600_000,
+        ..Default::default()
+    };
+    let InitProducerIdResponse { producer_id, producer_epoch, .. } =
+        until(async || Some(old.call_as_older(&init).await).filter(|it| it.error_code == NONE))
+            .await;
+    let topics = vec![AddPartitionsToTxnTopic { name: "t".into(), partitions: vec![0] }];
+    let add = AddPartitionsToTxnRequest {
+        v3_and_below_transactional_id: ID.into(),
+        v3_and_below_producer_id: producer_id,
+        v3_and_below_producer_epoch: producer_epoch,
+        v3_and_below_topics: topics,
+    };
+    let is_added = |it: AddPartitionsToTxnResponse| {
+        it.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code == NONE
+    };
+    until(async || is_added(old.call_as_older(&add).await).then_some(())).await;
+
+    brokers.move_leader(&coordinator, 2).await;
+    assert_eq!(timeout(Duration::from_secs(120), next.frame()).await, Ok(None));
+    let end =
+        EndTxnRequest { transactional_id: ID.into(), producer_id, producer_epoch, committed: true };
+    let mut new = brokers.connect(2).await;
+    until(async || (new.call_as_older(&end).await.error_code == NONE).then_some(())).await;
+    old.call_as_older(&find).await;
+}
