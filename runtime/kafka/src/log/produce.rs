@@ -202,14 +202,7 @@ impl Logs {
         batch: Bytes,
         (source, open): (&mut Source<'_>, &OpenBatch),
     ) -> Submitted {
-        let replica = self.leader(target.topic, index, -1).map_err(|code| refusal(code, ""));
-        if !(-1..=1).contains(&target.terms.acks)
-            && (0..target.topic.partitions() as i32).contains(&index)
-        {
-            let rule = format!("acks = {}: must be 0, 1 or -1", target.terms.acks);
-            return Err(refusal(ErrorCode::INVALID_REQUIRED_ACKS, rule));
-        }
-        let replica = replica?;
+        let replica = self.leader_for(target, index)?;
         let (group, tail, epoch) = (&replica.partition.group, replica.tail.clone(), replica.epoch);
         let connection = source.order.connection;
         let may_be_first = BatchHeader::parse(&batch)
@@ -270,6 +263,17 @@ impl Logs {
                 (answer, _) => answer,
             })
         }))
+    }
+
+    /// A wrong `acks` outranks all but an unknown partition.
+    fn leader_for(&self, target: &Target<'_>, index: i32) -> Result<Replica, Invalid> {
+        if !(-1..=1).contains(&target.terms.acks)
+            && (0..target.topic.partitions() as i32).contains(&index)
+        {
+            let rule = format!("acks = {}: must be 0, 1 or -1", target.terms.acks);
+            return Err(refusal(ErrorCode::INVALID_REQUIRED_ACKS, rule));
+        }
+        self.leader(target.topic, index, -1).map_err(|code| refusal(code, ""))
     }
 
     /// What all nodes understand.
