@@ -11,8 +11,11 @@ use kafka_protocol::records::{Record, TimestampType};
 use crate::cluster::Cluster;
 use crate::old_data::kafka_connection::Connection;
 use crate::old_data::kafka_records::encode;
-use crate::process::{free_address, wait_for};
+use crate::process::{free_address, get, wait_for};
 use crate::upgrade::new_binary;
+
+/// The last cluster version without checksums in producers' rows.
+const HELD: u32 = 15;
 
 /// Sends a batch of one producer until its answer is final.
 fn produce(
@@ -52,7 +55,8 @@ fn produce(
 
 #[test]
 fn a_deleted_topic_that_returns_tells_retries_from_new_batches() {
-    let (mut cluster, address, mut binary) = (Cluster::new(), free_address(), new_binary(Some(15)));
+    let (mut cluster, address, mut binary) =
+        (Cluster::new(), free_address(), new_binary(Some(HELD)));
     binary.env("POLYRAFT_SERVER__KAFKA__LISTEN", address.to_string());
     cluster.start_as(binary, 1, &[1]);
     let (topic, backups) = ((address, "t"), cluster.path("backups").display().to_string());
@@ -75,6 +79,11 @@ fn a_deleted_topic_that_returns_tells_retries_from_new_batches() {
     assert_eq!(produce(topic, 1, "a"), Ok(1));
     assert_eq!(produce(topic, 0, "b"), Err(ResponseError::InvalidRecord));
     cluster.succeeds(1, "cluster raise-version", "");
+    wait_for("the raise at the node", || {
+        let metrics = get(cluster.nodes[0].admin, "/metrics").ok()?;
+        let value = |line: &str| line.strip_prefix("polyraft_cluster_version ")?.parse().ok();
+        metrics.lines().find_map(value).filter(|version: &u32| *version > HELD)
+    });
     assert_told_apart(1, ("a", "b"));
 
     delete_and_restore();
