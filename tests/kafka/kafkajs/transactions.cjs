@@ -52,10 +52,8 @@ async function readUpTo(last) {
  * @param {import("kafkajs").Producer} producer
  */
 async function commitAcrossMoves(producer) {
-  // It asks brokers at random, so it soon has a connection to each.
-  for (let round = 0; round < 10; round++) await (await written(producer, "6")).commit();
   for (const [program, ...rest] of JSON.parse(moves)) {
-    const transaction = await written(producer, "7");
+    const transaction = await written(producer, "6");
     await promisify(execFile)(program, rest);
     await setTimeout(2000);
     await transaction.commit();

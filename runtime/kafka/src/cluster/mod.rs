@@ -109,6 +109,8 @@ pub struct Cluster {
     pub access: Access,
     /// It is added if the cluster has never had a user.
     pub first_user: Option<FirstUser>,
+    /// Changes whenever this node becomes the coordinator of an open transaction.
+    pub(crate) handovers: watch::Sender<()>,
     own: watch::Sender<BrokerRow>,
     shared: watch::Sender<Shared>,
     confirmed_users: ConfirmedUsers,
@@ -170,6 +172,7 @@ impl Cluster {
             settings,
             access,
             first_user,
+            handovers: watch::Sender::new(()),
             own,
             shared,
             confirmed_users,

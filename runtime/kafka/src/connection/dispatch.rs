@@ -175,6 +175,7 @@ impl Dispatcher {
         let unknown =
             || End::Because(CloseReason::Malformed, format!("API {api_key} is not served"));
         let key = ApiKey::from_code(api_key).ok_or_else(unknown)?;
+        self.handover.note(&self.server.logs.cluster, key, version);
         let mut call = Call { key, version, correlation_id, frame, began: Instant::now() };
         match key {
             ApiKey::ApiVersions => {

@@ -53,6 +53,9 @@ async fn follow(cluster: Arc<Cluster>, topic: Topic, index: u32) {
                 let duty =
                     Arc::new(Duty { cluster: cluster.clone(), group: leader.group().clone() });
                 let all = async {
+                    if !duty.read(Question::Open(String::new())).await.is_empty() {
+                        cluster.handovers.send_replace(());
+                    }
                     tokio::select! {
                         biased;
                         never = duty.forget_idle() => never,

@@ -2,10 +2,11 @@
 
 use super::*;
 use crate::protocol::add_partitions_to_txn::*;
+use crate::protocol::api_versions::ApiVersionsRequest;
 use crate::protocol::end_txn::*;
 use crate::protocol::find_coordinator::*;
 use crate::protocol::init_producer_id::*;
-use crate::transactions::checked_partition_of;
+use crate::transactions::{checked_partition_of, coordinate};
 
 const ID: &str = "id";
 
@@ -27,6 +28,12 @@ async fn a_connection_that_could_not_end_the_open_transaction_ends_before_its_cl
     let (mut old, mut next) = (brokers.connect(1).await, brokers.connect(2).await);
     let find = FindCoordinatorRequest { key: ID.into(), key_type: 1, ..Default::default() };
     next.call_as_older(&find).await;
+    let (mut unknown, mut reader) = (brokers.connect(2).await, brokers.connect(2).await);
+    for client in [&mut unknown, &mut reader] {
+        client.call_as_older(&ApiVersionsRequest::default()).await;
+    }
+    let _ = reader.fetch(0, 1).await;
+    let _duty = JoinSet::from_iter([coordinate(brokers.cluster.brokers[1].clone())]);
 
     let init = InitProducerIdRequest {
         transactional_id: Some(ID.into()),
@@ -49,10 +56,14 @@ async fn a_connection_that_could_not_end_the_open_transaction_ends_before_its_cl
     until(async || is_added(old.call_as_older(&add).await).then_some(())).await;
 
     brokers.move_leader(&coordinator, 2).await;
-    assert_eq!(timeout(Duration::from_secs(120), next.frame()).await, Ok(None));
+    for client in [&mut next, &mut unknown] {
+        assert_eq!(timeout(Duration::from_secs(120), client.frame()).await, Ok(None));
+    }
     let end =
         EndTxnRequest { transactional_id: ID.into(), producer_id, producer_epoch, committed: true };
     let mut new = brokers.connect(2).await;
     until(async || (new.call_as_older(&end).await.error_code == NONE).then_some(())).await;
-    old.call_as_older(&find).await;
+    for client in [&mut old, &mut reader] {
+        client.call_as_older(&find).await;
+    }
 }
