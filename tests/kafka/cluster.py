@@ -239,7 +239,7 @@ class Cluster:
         node = next((node for node in self.nodes if node.running()), self.nodes[0])
         return self._run(*arguments, "--admin", node.admin, "--token-file", self.token_file)
 
-    def command(self, *arguments: object) -> list[str]:
+    def cli_arguments(self, *arguments: object) -> list[str]:
         """What `cli` runs on the first node, for another program to run."""
         return [str(it) for it in (self.binary, *arguments, "--admin", self.nodes[0].admin, "--token-file", self.token_file)]
 
