@@ -472,7 +472,7 @@ async fn the_sweep_removes_what_is_due_and_otherwise_proposes_nothing() {
     let nodes = Nodes::start(1).await;
     let client = nodes.client(0).await;
     assert_eq!(client.commit(&[("orders", 0, 1, 0), ("other", 0, 1, 0)]).await, [NONE; 2]);
-    let writes = async || client.partition().batcher_stats().await.unwrap();
+    let writes = async || client.partition().batcher_stats().await.unwrap().submitted_units;
     let before = writes().await;
     client.sweep().await;
     client.sweep().await;
