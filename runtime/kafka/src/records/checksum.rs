@@ -4,9 +4,7 @@
 
 use prost::Message;
 
-use super::header::{
-    ATTRIBUTES_AT, BatchHeader, CRC_AT, HEADER_BYTES, LOG_APPEND_TIME_BIT, MAX_TIMESTAMP_AT, field,
-};
+use super::header::{BatchHeader, CRC_AT, LOG_APPEND_TIME_BIT, field, restamped};
 
 /// The CRC of a batch, and the fields under it that depend on the topic's type of timestamps.
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -38,12 +36,6 @@ impl Checksum {
         let time_bit = if self.has_log_append_time { LOG_APPEND_TIME_BIT } else { 0 };
         let attributes = header.attributes & !LOG_APPEND_TIME_BIT | time_bit;
         let max_timestamp = header.first_timestamp.wrapping_add(self.span_ms);
-        let mut front = batch[..HEADER_BYTES].to_vec();
-        front[ATTRIBUTES_AT..][..2].copy_from_slice(&attributes.to_be_bytes());
-        front[MAX_TIMESTAMP_AT..][..8].copy_from_slice(&max_timestamp.to_be_bytes());
-        let mut sum = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc32Iscsi);
-        sum.update(&front[ATTRIBUTES_AT..]);
-        sum.update(&batch[HEADER_BYTES..]);
-        sum.finalize() as u32 == self.crc ^ topic as u32
+        Self::of(&restamped(batch, attributes, max_timestamp), topic) == Some(*self)
     }
 }

@@ -10,6 +10,8 @@
 //! The checksum leaves out the base offset and the leader epoch, so a leader sets them in place.
 //! Not here: whether the values make sense (`validation`).
 
+use bytes::Bytes;
+
 use super::record::Record;
 
 /// The size of a batch without its records.
@@ -138,4 +140,13 @@ pub(super) fn checksum(batch: &[u8]) -> u32 {
 pub(super) fn seal(batch: &mut [u8]) {
     let crc = checksum(batch);
     batch[CRC_AT..ATTRIBUTES_AT].copy_from_slice(&crc.to_be_bytes());
+}
+
+/// A copy of `batch`, which has a whole header, with these two fields.
+pub(super) fn restamped(batch: &[u8], attributes: i16, max_timestamp: i64) -> Bytes {
+    let mut copy = batch.to_vec();
+    copy[ATTRIBUTES_AT..][..2].copy_from_slice(&attributes.to_be_bytes());
+    copy[MAX_TIMESTAMP_AT..][..8].copy_from_slice(&max_timestamp.to_be_bytes());
+    seal(&mut copy);
+    copy.into()
 }

@@ -14,8 +14,8 @@ use std::ops::{ControlFlow, RangeInclusive};
 use bytes::Bytes;
 
 use super::header::{
-    ATTRIBUTES_AT, BatchHeader, CONTROL_BIT, CRC_AT, HEADER_BYTES, LENGTH_AT, LOG_APPEND_TIME_BIT,
-    MAGIC, MAGIC_AT, MAX_TIMESTAMP_AT, NO_TIMESTAMP, PREFIX_BYTES, checksum, field, seal,
+    BatchHeader, CONTROL_BIT, CRC_AT, HEADER_BYTES, LENGTH_AT, LOG_APPEND_TIME_BIT, MAGIC,
+    MAGIC_AT, NO_TIMESTAMP, PREFIX_BYTES, checksum, field, restamped,
 };
 use super::inflater::InflateError;
 use super::record::{Record, RecordError, known_codec, walk};
@@ -79,14 +79,6 @@ pub fn with_append_time(batch: Bytes, time_ms: i64) -> Bytes {
         Some(header) => restamped(&batch, header.attributes, time_ms),
         None => batch,
     }
-}
-
-fn restamped(batch: &[u8], attributes: i16, max_timestamp: i64) -> Bytes {
-    let mut copy = batch.to_vec();
-    copy[ATTRIBUTES_AT..][..2].copy_from_slice(&attributes.to_be_bytes());
-    copy[MAX_TIMESTAMP_AT..][..8].copy_from_slice(&max_timestamp.to_be_bytes());
-    seal(&mut copy);
-    copy.into()
 }
 
 /// The header of the one batch in `bytes`.
