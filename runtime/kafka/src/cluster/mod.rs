@@ -109,8 +109,8 @@ pub struct Cluster {
     pub access: Access,
     /// It is added if the cluster has never had a user.
     pub first_user: Option<FirstUser>,
-    /// Changes whenever this node becomes the coordinator of an open transaction.
-    pub(crate) handovers: watch::Sender<()>,
+    /// For each coordinator's partition, how often this node has become its leader while a transaction was open.
+    pub(crate) handovers: watch::Sender<[u64; TRANSACTIONS_PARTITIONS as usize]>,
     own: watch::Sender<BrokerRow>,
     shared: watch::Sender<Shared>,
     confirmed_users: ConfirmedUsers,
@@ -172,7 +172,7 @@ impl Cluster {
             settings,
             access,
             first_user,
-            handovers: watch::Sender::new(()),
+            handovers: watch::Sender::default(),
             own,
             shared,
             confirmed_users,

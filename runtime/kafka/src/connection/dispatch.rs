@@ -279,11 +279,16 @@ impl Dispatcher {
     }
 
     fn find_coordinator(&mut self, call: Call, caller: Caller) -> Result<Pending, End> {
-        let request = decode_request(call.frame.bytes.clone(), call.version)?;
-        if let Some(id) = admin::older_clients_id(&request) {
-            self.handover.follow((&self.server.logs.transactions, &self.ends), &caller, id);
-        }
-        handle(self.server.clone(), call, caller, self.opened)
+        let (logs, version, opened) = (&self.server.logs, call.version, self.opened);
+        let find = |request| {
+            if let Some(id) = admin::older_clients_id(&request) {
+                self.handover.follow((&logs.transactions, &self.ends), &caller, id);
+            }
+            let cluster = logs.cluster.clone();
+            async move { admin::find_coordinator(&cluster, &caller, version, request).await }
+        };
+        let cluster = logs.cluster.clone();
+        call.later_ending(find, move |answer| redirect::after(&cluster, answer, opened))
     }
 
     /// The calls that depend on what the connection has done before.
@@ -366,7 +371,7 @@ macro_rules! handlers {
             }),)*
             $(ApiKey::$key => call.later(|it| async move { $handler(&server.$($context).+, &caller, version, it).await }),)*
             ApiKey::ApiVersions | ApiKey::SaslHandshake | ApiKey::SaslAuthenticate | ApiKey::Produce | ApiKey::Fetch
-            | ApiKey::AddPartitionsToTxn | ApiKey::AddOffsetsToTxn | ApiKey::EndTxn => {
+            | ApiKey::AddPartitionsToTxn | ApiKey::AddOffsetsToTxn | ApiKey::EndTxn | ApiKey::FindCoordinator => {
                 unreachable!("dispatch serves these")
             }
         }
@@ -387,7 +392,6 @@ fn handle(
         lookups {
             Metadata => admin::metadata, logs.cluster;
             DescribeCluster => admin::describe_cluster, logs.cluster;
-            FindCoordinator => admin::find_coordinator, logs.cluster;
             InitProducerId => Transactions::init_producer_id, logs.transactions;
         }
         changes {

@@ -54,7 +54,7 @@ async fn follow(cluster: Arc<Cluster>, topic: Topic, index: u32) {
                     Arc::new(Duty { cluster: cluster.clone(), group: leader.group().clone() });
                 let all = async {
                     if !duty.read(Question::Open(String::new())).await.is_empty() {
-                        cluster.handovers.send_replace(());
+                        cluster.handovers.send_modify(|all| all[index as usize] += 1);
                     }
                     tokio::select! {
                         biased;

@@ -2,16 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
-
-use tokio::time::sleep;
 
 use super::row::{AMBIGUOUS, Phase, Row};
-use super::{PARTITIONS, Transactions, is_led_here, partition_of, row_of};
+use super::{PARTITIONS, Transactions, partition_of, row_of};
 use crate::protocol::end_txn::EndTxnResponse;
 
-/// Between two looks for a coordinator's replica on this node.
-const REPLICA_POLL: Duration = Duration::from_secs(1);
 /// Transactional ids that one connection remembers. For another it is as if it had added nothing.
 const REMEMBERED_MAX: usize = 256;
 
@@ -36,27 +31,22 @@ impl LateEnds {
         response.error_code == AMBIGUOUS
     }
 
-    /// Returns when this node has become the coordinator of `id`, and the connection could not end its open transaction.
+    /// Returns when this node has become the coordinator of `id`, unless the connection is known to be able to end its open transaction.
     ///
     /// kafkajs sends an EndTxn only once. It connects again if its connection has ended before that.
     pub async fn outdated(self: Arc<Self>, transactions: Transactions, id: String) {
-        // A client that meets its coordinator here adds to its transaction here.
-        let group = transactions.group_of(&id).ok();
-        let first_term = group.filter(is_led_here).map(|it| it.status().term);
-        loop {
-            while let Ok(group) = transactions.group_of(&id)
-                && let Some(leader) = group.lead().await
-            {
-                let is_beyond =
-                    |row: Row| row.phase() == Phase::Open && row.number > self.number_max(&id);
-                if Some(leader.term()) != first_term
-                    && row_of(leader.group(), &id).await.is_ok_and(|it| it.is_some_and(is_beyond))
-                {
-                    return;
-                }
-                leader.ended().await;
+        let (mut handovers, index) =
+            (transactions.cluster.handovers.subscribe(), partition_of(&id) as usize);
+        let mut seen = handovers.borrow()[index];
+        while let Ok(count) = handovers.wait_for(|all| all[index] != seen).await.map(|it| it[index])
+        {
+            seen = count;
+            let row = async { row_of(&transactions.group_of(&id)?, &id).await };
+            let is_beyond =
+                |row: Row| row.phase() == Phase::Open && row.number > self.number_max(&id);
+            if row.await.map_or(true, |row| row.is_some_and(is_beyond)) {
+                return;
             }
-            sleep(REPLICA_POLL).await;
         }
     }
 
