@@ -236,12 +236,12 @@ class Cluster:
 
     def cli(self, *arguments: object) -> str:
         """Runs `polyraft ARGUMENTS` against the first running node, with the token. Returns its output."""
-        node = next((node for node in self.nodes if node.running()), self.nodes[0])
-        return self._run(*arguments, "--admin", node.admin, "--token-file", self.token_file)
+        return self._run(*self.cli_arguments(*arguments))
 
     def cli_arguments(self, *arguments: object) -> list[str]:
-        """What `cli` runs on the first node, for another program to run."""
-        return [str(it) for it in (self.binary, *arguments, "--admin", self.nodes[0].admin, "--token-file", self.token_file)]
+        """Those that `cli` gives to the binary."""
+        node = next((node for node in self.nodes if node.running()), self.nodes[0])
+        return [str(it) for it in (*arguments, "--admin", node.admin, "--token-file", self.token_file)]
 
     def describe(self, topic: str) -> Any:
         return json.loads(self.cli("topic", "describe", topic, "--json"))

@@ -135,7 +135,7 @@ def kafkajs(brokers: Brokers) -> None:
     topic, cluster, moves = create(brokers), brokers.cluster, []
     if cluster is not None:
         move = ("topic", "move-leader", "__transaction_state", "--partition", crc32c(topic.encode()) % 16)
-        moves = [cluster.cli_arguments(*move, "--to", node) for node in 2 * brokers.ids]
+        moves = [[cluster.binary, *cluster.cli_arguments(*move, "--to", node)] for node in 2 * brokers.ids]
     run(["node", str(source / "transactions.cjs"), brokers.bootstrap, topic, json.dumps(moves)], env={**os.environ, "NODE_PATH": str(modules)})
 
 

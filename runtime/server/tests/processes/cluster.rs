@@ -12,7 +12,7 @@ use polyraft_server::chaos::nodes::NodeAddresses;
 use polyraft_server::report::NodeReport;
 use tempfile::TempDir;
 
-use crate::process::{Process, addresses, polyraft};
+use crate::process::{Process, addresses, get, polyraft};
 
 /// What lets its bearer change a cluster.
 pub const TOKEN: &str = "a-token-of-the-destroy-role-0123456789";
@@ -113,6 +113,12 @@ impl Cluster {
     /// A keyspace at a node.
     pub fn endpoint_of(&self, keyspace: &str, node: u64) -> KeyspaceEndpoint {
         KeyspaceEndpoint::new(node, &connection(&self.nodes[node as usize - 1]), keyspace)
+    }
+
+    /// The cluster version in a node's metrics, if it answers.
+    pub fn version(&self, node: u64) -> Option<u32> {
+        let metrics = get(self.nodes[node as usize - 1].admin, "/metrics").ok()?;
+        metrics.lines().find_map(|it| it.strip_prefix("polyraft_cluster_version ")?.parse().ok())
     }
 
     /// What a node says of itself, if it answers.

@@ -11,7 +11,7 @@ use kafka_protocol::records::{Record, TimestampType};
 use crate::cluster::Cluster;
 use crate::old_data::kafka_connection::Connection;
 use crate::old_data::kafka_records::encode;
-use crate::process::{free_address, get, wait_for};
+use crate::process::{free_address, wait_for};
 use crate::upgrade::new_binary;
 
 /// The last cluster version without checksums in producers' rows.
@@ -79,11 +79,7 @@ fn a_deleted_topic_that_returns_tells_retries_from_new_batches() {
     assert_eq!(produce(topic, 1, "a"), Ok(1));
     assert_eq!(produce(topic, 0, "b"), Err(ResponseError::InvalidRecord));
     cluster.succeeds(1, "cluster raise-version", "");
-    wait_for("the raise at the node", || {
-        let metrics = get(cluster.nodes[0].admin, "/metrics").ok()?;
-        let value = |line: &str| line.strip_prefix("polyraft_cluster_version ")?.parse().ok();
-        metrics.lines().find_map(value).filter(|version: &u32| *version > HELD)
-    });
+    wait_for("the raise at the node", || cluster.version(1).filter(|it| *it > HELD));
     assert_told_apart(1, ("a", "b"));
 
     delete_and_restore();

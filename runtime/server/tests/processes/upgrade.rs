@@ -101,12 +101,6 @@ impl Rollout {
         }
     }
 
-    fn cluster_version(&self, node: u64) -> Option<u32> {
-        let metrics = self.ask(node, "/metrics")?;
-        let value = |line: &str| line.strip_prefix("polyraft_cluster_version ")?.parse().ok();
-        metrics.lines().find_map(value)
-    }
-
     /// The old binary refuses each node's directory, and does it no harm.
     async fn has_no_way_back(&mut self, old: &OsStr) {
         for node in ALL {
@@ -155,7 +149,7 @@ async fn upgrade_from(variable: &str, old_version: u32, is_held: bool) {
         // A change of the registry would raise the version first. The old release must read what it stores.
         rollout.cluster.with_keyspace("meanwhile", "1,2,3");
     }
-    assert!(wait_for("a cluster version", || rollout.cluster_version(1)) <= old_version);
+    assert!(wait_for("a cluster version", || rollout.cluster.version(1)) <= old_version);
     for node in upgraded.iter().copied().rev() {
         rollout.may_stop(node);
         rollout.restart(node, Command::new(&old)).await;
@@ -167,7 +161,7 @@ async fn upgrade_from(variable: &str, old_version: u32, is_held: bool) {
         rollout.cluster.succeeds(2, "cluster raise-version", &format!("version is {NEWEST}"));
     }
     for node in ALL {
-        wait_for("the raise", || rollout.cluster_version(node).filter(|it| *it == NEWEST));
+        wait_for("the raise", || rollout.cluster.version(node).filter(|it| *it == NEWEST));
         rollout.serves(node).await;
     }
     if old_version < NEWEST {
