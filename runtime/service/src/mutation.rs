@@ -30,6 +30,10 @@ pub enum Mutation {
     OwnSequencesForgotten,
     /// Kafka: a topic that returns after its deletion, or in another cluster, stores a retry from before its backup again.
     RestoredRetriesAppended,
+    /// Kafka: below cluster version 16, a leader acknowledges every duplicate from before a restore.
+    RestoredDuplicatesUnchecked,
+    /// Kafka: below cluster version 13, a leader takes every restore for the beginning of a leader epoch.
+    SharedEpochIgnored,
     /// Kafka: a batch gets its node's time, whatever those before it have.
     AppendTimeFalls,
     /// Kafka: a member of an earlier generation may commit offsets.

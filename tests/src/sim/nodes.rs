@@ -87,11 +87,13 @@ pub enum Workload {
     Etcd,
     /// Backups, restores, recoveries and removals, with a bank and Kafka's consumers.
     Backups,
+    /// Restores of a deleted topic, while the cluster is held at an earlier version.
+    Held,
 }
 
 impl Workload {
     /// All of them.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 20] = [
         Self::Faults,
         Self::Bootstrap,
         Self::Snapshots,
@@ -111,6 +113,7 @@ impl Workload {
         Self::Transactions,
         Self::Etcd,
         Self::Backups,
+        Self::Held,
     ];
 
     /// Its name on the command line.
@@ -209,6 +212,7 @@ impl Run {
                 }
                 Workload::Etcd => Box::pin(services::play::<services::Etcd>(self)).await,
                 Workload::Backups => Box::pin(services::backups::play(self)).await,
+                Workload::Held => Box::pin(services::backups::held::play(self)).await,
                 Workload::Sessions => Box::pin(sessions::play(self)).await,
             }
         };

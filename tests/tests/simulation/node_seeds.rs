@@ -136,6 +136,11 @@ fn restored_books_balance_and_no_consumer_skips() {
 }
 
 #[test]
+fn a_held_cluster_drops_no_batch_after_a_restore() {
+    assert_holds(Workload::Held, 8, &["restarted", "refused for a shared epoch"]);
+}
+
+#[test]
 fn disasters_cost_no_more_than_was_said() {
     let recoveries = ["recovered", "recovery interrupted", "lost as predicted", "fenced"];
     let others =

@@ -123,7 +123,7 @@ pub struct Cluster {
 ///
 /// It counts from the second of the topic's creation. Clients ignore an epoch below one that they know, also after a topic was
 /// made again. A restore sets terms to the clock's milliseconds, which 31 bits cannot hold: from then on an epoch stands for 4,096
-/// terms, and each restore raises it. A topic that follows a restored one counts as restored at its creation.
+/// terms, and a restore raises it unless the one before is as recent. A topic that follows a restored one counts as restored at its creation.
 pub fn leader_epoch(topic: TopicId, term: Term) -> i32 {
     const EXACT: u64 = 1 << 30;
     const YEAR_2026_S: u32 = 1_767_225_600;

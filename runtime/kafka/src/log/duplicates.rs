@@ -6,6 +6,7 @@
 //! Promise: no batch is acknowledged whose records the partition does not have.
 
 use polyraft::{ReadError, Term};
+use polyraft_service::mutation::Mutation;
 
 use super::produce::refusal;
 use super::{Replica, code_of_read};
@@ -13,6 +14,9 @@ use crate::cluster::leader_epoch;
 use crate::partition::{AppendMode, Query};
 use crate::protocol::ErrorCode;
 use crate::records::{BatchHeader, Checksum, Invalid};
+
+/// Restores that are further apart have different leader epochs: an epoch stands for 4,096 terms, or milliseconds.
+const EPOCH_SHARED_MAX_US: u64 = 10_000_000;
 
 /// A batch that may be taken for a duplicate of one from before a restore.
 pub struct DuplicateCheck {
@@ -30,7 +34,8 @@ impl DuplicateCheck {
         (header, batch): (&BatchHeader, &[u8]),
         mode: AppendMode,
     ) -> Option<Box<Self>> {
-        if mode.keeps_checksum || header.producer_id < 0 {
+        let is_skipped = Mutation::RestoredDuplicatesUnchecked.is_on();
+        if mode.keeps_checksum || header.producer_id < 0 || is_skipped {
             return None;
         }
         let summary = replica.tail.summary();
@@ -56,14 +61,14 @@ impl DuplicateCheck {
         Err(refusal(ErrorCode::INVALID_RECORD, advice))
     }
 
-    /// Whether the batch at `offset` is from before the last restore or recovery.
+    /// Whether the batch at `offset` may be from before the last restore or recovery.
     async fn is_restored(&self, offset: i64) -> Result<bool, ReadError> {
         let (tail, (end, lost_before)) = (&self.replica.tail, self.before);
         let lost_until = tail.summary().lost_until;
         if offset >= lost_until || offset >= end && lost_until == lost_before {
             return Ok(false);
         }
-        if self.skips_lost {
+        if self.skips_lost || self.may_share_epoch().await? {
             return Ok(true);
         }
         // Offsets have not jumped, but the term has: to the milliseconds of the restore.
@@ -71,6 +76,14 @@ impl DuplicateCheck {
         let query = Query { epoch: Some(first_epoch - 1), ..Query::default() };
         let found = self.replica.partition.ask_stale(query).await?;
         Ok(found.epoch_after.is_none() || offset < found.epoch_after_start)
+    }
+
+    /// Whether the last restore has followed another so soon that it may not have raised the leader epoch.
+    async fn may_share_epoch(&self) -> Result<bool, ReadError> {
+        let restore = self.replica.partition.group.last_restore().await?;
+        let apart_us =
+            restore.map_or(0, |it| it.resumed_after.get().saturating_sub(it.kept_upto.get()));
+        Ok(apart_us < EPOCH_SHARED_MAX_US && !Mutation::SharedEpochIgnored.is_on())
     }
 
     /// False also if the batch at `offset` has been removed.

@@ -228,6 +228,11 @@ impl Sabotage {
         Self::Service(ServiceMutation::RestoredRetriesAppended),
     ];
 
+    const OF_HELD: &[Self] = &[
+        Self::Service(ServiceMutation::RestoredDuplicatesUnchecked),
+        Self::Service(ServiceMutation::SharedEpochIgnored),
+    ];
+
     /// The variants that a workload must catch.
     pub fn of(workload: Workload) -> &'static [Self] {
         use Sabotage::*;
@@ -284,6 +289,7 @@ impl Sabotage {
             Workload::Topics => Self::OF_TOPICS,
             Workload::Files => &[Code(Mutation::FileTailOmitted)],
             Workload::Backups => Self::OF_BACKUPS,
+            Workload::Held => Self::OF_HELD,
             Workload::Disasters => Self::OF_DISASTERS,
             Workload::Comparisons => &[Code(Mutation::EntriesMixed)],
             Workload::Damage => Self::OF_DAMAGE,

@@ -10,6 +10,7 @@
 //! Backups are real files, written by the simulator's own thread.
 
 mod bank;
+pub mod held;
 mod operator;
 mod records;
 mod retries;
@@ -47,24 +48,7 @@ struct Operator {
 }
 
 pub async fn play(run: Run) -> Report {
-    transfer::block_in_place();
-    let mut world = World::new(run);
-    let options = &mut world.cluster.options;
-    options.machine = Arc::new(|_, _| Box::new(Bank));
-    options.settings.flush_interval = Duration::from_millis(world.dice.pick(&[20, 100, 500]));
-    options.settings.balance.interval = Duration::from_secs(3);
-    let folder = TempDir::new_in("/dev/shm").or_else(|_| TempDir::new()).expect("there is room");
-    let (books, records, clients, taken, unanswered) = Default::default();
-    let mut this = Operator {
-        world,
-        began: Instant::now(),
-        folder,
-        books,
-        records,
-        clients,
-        taken,
-        unanswered,
-    };
+    let mut this = Operator::new(run);
     this.bootstrap().await;
     this.api().add_group(bank::PINNED, first_nodes(3)).await.expect("nothing has failed yet");
     this.check().await;
@@ -78,6 +62,19 @@ pub async fn play(run: Run) -> Report {
 }
 
 impl Operator {
+    fn new(run: Run) -> Self {
+        transfer::block_in_place();
+        let mut world = World::new(run);
+        let options = &mut world.cluster.options;
+        options.machine = Arc::new(|_, _| Box::new(Bank));
+        options.settings.flush_interval = Duration::from_millis(world.dice.pick(&[20, 100, 500]));
+        options.settings.balance.interval = Duration::from_secs(3);
+        let folder =
+            TempDir::new_in("/dev/shm").or_else(|_| TempDir::new()).expect("there is room");
+        let (books, records, clients, taken, unanswered) = Default::default();
+        Self { world, began: Instant::now(), folder, books, records, clients, taken, unanswered }
+    }
+
     /// Starts a new cluster, whose services create their topics.
     async fn bootstrap(&mut self) {
         self.world.files.clear();

@@ -24,7 +24,7 @@ use polyraft_kafka::simulation::{Broker, Machines};
 use polyraft_kafka::{KafkaSettings, PARTITION_KIND};
 use tokio::time::{Instant, sleep};
 
-pub use self::compaction::Compaction;
+pub use self::compaction::{Compaction, delete_topic};
 use self::link::Link;
 use self::records::Told;
 pub use self::transactions::Transactions;

@@ -43,6 +43,10 @@ const CONSUMER_PAUSE: Duration = Duration::from_millis(500);
 /// The numbers of records, by partition.
 type Numbers = [BTreeSet<u32>; 2];
 
+/// The answer `INVALID_RECORD`.
+#[derive(Debug, PartialEq)]
+pub struct Refused;
+
 /// Shared by the clients.
 #[derive(Default)]
 pub struct Records {
@@ -112,12 +116,20 @@ impl Records {
         self.call(place, (1, &FindCoordinatorRequest::default().with_key(GROUP)), Some).await;
     }
 
-    /// The batch's offset, if it is acknowledged.
-    pub async fn append(&self, place: &mut usize, partition: usize, batch: Bytes) -> Option<i64> {
+    /// The batch's offset, if it is acknowledged. `None` if it may be sent again.
+    pub async fn append(
+        &self,
+        place: &mut usize,
+        partition: usize,
+        batch: Bytes,
+    ) -> Option<Result<i64, Refused>> {
         let request = producer::request(partition as i32, batch).with_timeout_ms(1_000);
         self.call(place, (8, &request), |answer| {
             let answer = answer.responses.first()?.partition_responses.first()?;
-            (answer.error_code == 0).then_some(answer.base_offset)
+            match ResponseError::try_from_code(answer.error_code) {
+                None => Some(Ok(answer.base_offset)),
+                Some(error) => (error == ResponseError::InvalidRecord).then_some(Err(Refused)),
+            }
         })
         .await
     }
@@ -133,7 +145,7 @@ impl Records {
             self.seen.borrow_mut().last_number += 1;
             let number = self.seen.borrow().last_number;
             let batch = Record { producer: 0, number }.batch(-1, -1);
-            if let Some(offset) = self.append(&mut place, partition, batch).await {
+            if let Some(Ok(offset)) = self.append(&mut place, partition, batch).await {
                 let seen = &mut *self.seen.borrow_mut();
                 seen.acknowledged[partition].insert(number);
                 seen.ends[partition] = offset + 1;

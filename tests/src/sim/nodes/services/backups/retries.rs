@@ -6,6 +6,7 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
 use super::Operator;
+use super::records::Refused;
 use crate::sim::nodes::services::kafka::records::Record;
 use crate::sim::nodes::world::CALM;
 
@@ -27,7 +28,7 @@ pub struct Unanswered {
 impl Operator {
     /// A new producer writes one or two batches to each partition.
     pub(super) async fn leave_unanswered(&mut self) {
-        let id = self.until_answered(async |place| self.records.new_producer_id(place).await).await;
+        let id = self.new_producer_id().await;
         self.unanswered.clear();
         for partition in 0..2 {
             let (sequence, mut offset) = (self.world.dice.below(2) as i32, 0);
@@ -61,14 +62,22 @@ impl Operator {
         }
     }
 
-    async fn append(&self, partition: usize, batch: Bytes) -> i64 {
+    pub(super) async fn new_producer_id(&self) -> i64 {
+        self.until_answered(async |place| self.records.new_producer_id(place).await).await
+    }
+
+    pub(super) async fn append(&self, partition: usize, batch: Bytes) -> i64 {
+        self.answer(partition, batch).await.expect("the batch is valid")
+    }
+
+    pub(super) async fn answer(&self, partition: usize, batch: Bytes) -> Result<i64, Refused> {
         self.until_answered(async |place| {
             self.records.append(place, partition, batch.clone()).await
         })
         .await
     }
 
-    async fn until_answered(&self, call: impl AsyncFn(&mut usize) -> Option<i64>) -> i64 {
+    async fn until_answered<T>(&self, call: impl AsyncFn(&mut usize) -> Option<T>) -> T {
         let (until, mut place) = (Instant::now() + CALM, 0);
         loop {
             if let Some(answer) = call(&mut place).await {

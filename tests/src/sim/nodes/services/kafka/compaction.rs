@@ -22,6 +22,7 @@ use polyraft_kafka::PARTITION_KIND;
 use tokio::time::{Instant, sleep};
 
 use self::disasters::Disasters;
+pub use self::disasters::delete_topic;
 use self::history::{History, TOMBSTONES_KEPT};
 use super::link::Link;
 use super::records::fetch_bytes;
