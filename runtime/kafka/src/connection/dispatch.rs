@@ -138,7 +138,7 @@ impl Dispatcher {
         let (order, opened) = (ProduceOrder::default(), Instant::now());
         let (ahead, stop) = (Arc::default(), connection.stop.clone());
         let ends = Arc::new(LateEnds::new(&server.logs.transactions));
-        let (session, handover) = (Some(session), Handover::default());
+        let (session, handover) = (Some(session), Handover::new(&server.logs.cluster));
         Self { server, rules, certified, session, order, ahead, ends, handover, opened, stop }
     }
 
@@ -175,7 +175,7 @@ impl Dispatcher {
         let unknown =
             || End::Because(CloseReason::Malformed, format!("API {api_key} is not served"));
         let key = ApiKey::from_code(api_key).ok_or_else(unknown)?;
-        self.handover.note(&self.server.logs.cluster, key, version);
+        self.handover.note(key, version);
         let mut call = Call { key, version, correlation_id, frame, began: Instant::now() };
         match key {
             ApiKey::ApiVersions => {

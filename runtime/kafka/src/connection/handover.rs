@@ -19,9 +19,7 @@ const WITH_SOFTWARE_NAME: i16 = 3;
 type Due = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// What one connection waits for.
-#[derive(Default)]
 pub enum Handover {
-    #[default]
     None,
     /// That of any transaction: its client has not shown yet what it is.
     Any(Due),
@@ -30,18 +28,23 @@ pub enum Handover {
 }
 
 impl Handover {
+    /// That of a new connection. kafkajs sends no ApiVersions when it connects again.
+    pub fn new(cluster: &Cluster) -> Self {
+        let mut handovers = cluster.handovers.subscribe();
+        Self::Any(Box::pin(async move { _ = handovers.changed().await }))
+    }
+
     /// Call it for each request.
-    pub fn note(&mut self, cluster: &Cluster, key: ApiKey, version: i16) {
+    pub fn note(&mut self, key: ApiKey, version: i16) {
         use ApiKey::*;
-        match (&self, key) {
-            (Self::None, ApiVersions) if version < WITH_SOFTWARE_NAME => {
-                let mut handovers = cluster.handovers.subscribe();
-                *self = Self::Any(Box::pin(async move { _ = handovers.changed().await }));
-            }
-            (_, ApiVersions | SaslHandshake | SaslAuthenticate | Metadata | FindCoordinator) => {}
-            (_, InitProducerId | AddOffsetsToTxn | TxnOffsetCommit) => {}
-            (Self::Any(_), _) => *self = Self::None,
-            _ => {}
+        let may_be_kafkajs_producer = match key {
+            ApiVersions => version < WITH_SOFTWARE_NAME,
+            SaslHandshake | SaslAuthenticate | Metadata | FindCoordinator => true,
+            InitProducerId | AddOffsetsToTxn | TxnOffsetCommit => true,
+            _ => false,
+        };
+        if !may_be_kafkajs_producer && matches!(self, Self::Any(_)) {
+            *self = Self::None;
         }
     }
 

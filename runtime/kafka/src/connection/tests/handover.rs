@@ -13,8 +13,12 @@ const ID: &str = "id";
 impl Client {
     /// In a version of kafkajs.
     async fn call_as_older<R: Request>(&mut self, request: &R) -> R::Response {
-        self.0.write_all(&encode_request(request, 1, 7, "test")).await.unwrap();
-        decode_response::<R>(self.frame().await.unwrap(), 1).unwrap().1
+        self.call_in(1, request).await
+    }
+
+    async fn call_in<R: Request>(&mut self, version: i16, request: &R) -> R::Response {
+        self.0.write_all(&encode_request(request, version, 7, "test")).await.unwrap();
+        decode_response::<R>(self.frame().await.unwrap(), version).unwrap().1
     }
 }
 
@@ -33,6 +37,11 @@ async fn a_connection_that_could_not_end_the_open_transaction_ends_before_its_cl
         client.call_as_older(&ApiVersionsRequest::default()).await;
     }
     let _ = reader.fetch(0, 1).await;
+    let (mut reconnected, mut newer) = (brokers.connect(2).await, brokers.connect(2).await);
+    reconnected
+        .call_as_older(&FindCoordinatorRequest { key: "group".into(), ..Default::default() })
+        .await;
+    newer.call_in(3, &ApiVersionsRequest::default()).await;
     let _duty = JoinSet::from_iter([coordinate(brokers.cluster.brokers[1].clone())]);
 
     let init = InitProducerIdRequest {
@@ -56,14 +65,14 @@ async fn a_connection_that_could_not_end_the_open_transaction_ends_before_its_cl
     until(async || is_added(old.call_as_older(&add).await).then_some(())).await;
 
     brokers.move_leader(&coordinator, 2).await;
-    for client in [&mut next, &mut unknown] {
+    for client in [&mut next, &mut unknown, &mut reconnected] {
         assert_eq!(timeout(Duration::from_secs(120), client.frame()).await, Ok(None));
     }
     let end =
         EndTxnRequest { transactional_id: ID.into(), producer_id, producer_epoch, committed: true };
     let mut new = brokers.connect(2).await;
     until(async || (new.call_as_older(&end).await.error_code == NONE).then_some(())).await;
-    for client in [&mut old, &mut reader] {
+    for client in [&mut old, &mut reader, &mut newer] {
         client.call_as_older(&find).await;
     }
 }
