@@ -109,8 +109,7 @@ pub struct Cluster {
     pub access: Access,
     /// It is added if the cluster has never had a user.
     pub first_user: Option<FirstUser>,
-    /// For each coordinator's partition, how often this node has become its leader while a transaction was open.
-    pub(crate) handovers: watch::Sender<[u64; TRANSACTIONS_PARTITIONS as usize]>,
+    pub(crate) handovers: watch::Sender<Handovers>,
     own: watch::Sender<BrokerRow>,
     shared: watch::Sender<Shared>,
     confirmed_users: ConfirmedUsers,
@@ -118,6 +117,9 @@ pub struct Cluster {
     creating: Mutex<()>,
     producer_ids: Mutex<Range<u64>>,
 }
+
+/// For each coordinator's partition, how often this node has become its leader while a transaction was open.
+pub type Handovers = [u64; TRANSACTIONS_PARTITIONS as usize];
 
 /// The leader epoch of a term of a topic's partition. It never falls.
 ///

@@ -5,9 +5,13 @@
 use std::future::pending;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
 
 use super::End;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Handovers};
 use crate::metrics::CloseReason;
 use crate::protocol::ApiKey;
 use crate::security::{Caller, Operation};
@@ -15,23 +19,25 @@ use crate::transactions::{self, LateEnds, Transactions};
 
 /// Clients that know this version of ApiVersions repeat an EndTxn.
 const WITH_SOFTWARE_NAME: i16 = 3;
-
-type Due = Pin<Box<dyn Future<Output = ()> + Send>>;
+/// A connection that may be a bystander's ends only this long after its last request. kafkajs's admin client repeats no call.
+const QUIET: Duration = Duration::from_millis(500);
 
 /// What one connection waits for.
 pub enum Handover {
     None,
     /// That of any transaction: its client has not shown yet what it is.
-    Any(Due),
+    Any {
+        handovers: watch::Receiver<Handovers>,
+        last_request: Instant,
+    },
     /// That of the first transactional id that its client has named.
-    Own(Due),
+    Own(Pin<Box<dyn Future<Output = ()> + Send>>),
 }
 
 impl Handover {
     /// That of a new connection. kafkajs sends no ApiVersions when it connects again.
     pub fn new(cluster: &Cluster) -> Self {
-        let mut handovers = cluster.handovers.subscribe();
-        Self::Any(Box::pin(async move { _ = handovers.changed().await }))
+        Self::Any { handovers: cluster.handovers.subscribe(), last_request: Instant::now() }
     }
 
     /// Call it for each request.
@@ -43,8 +49,12 @@ impl Handover {
             InitProducerId | AddOffsetsToTxn | TxnOffsetCommit => true,
             _ => false,
         };
-        if !may_be_kafkajs_producer && matches!(self, Self::Any(_)) {
-            *self = Self::None;
+        match self {
+            Self::Any { last_request, .. } if may_be_kafkajs_producer => {
+                *last_request = Instant::now()
+            }
+            Self::Any { .. } => *self = Self::None,
+            Self::None | Self::Own(_) => {}
         }
     }
 
@@ -66,11 +76,35 @@ impl Handover {
     /// Dropping the future loses nothing. Do not call it again once it has returned.
     pub async fn due(&mut self) -> End {
         match self {
-            Self::Any(due) | Self::Own(due) => due.await,
+            Self::Any { handovers, last_request } => {
+                sleep_until(*last_request + QUIET).await;
+                _ = handovers.changed().await;
+            }
+            Self::Own(due) => due.await,
             Self::None => pending().await,
         }
         let why =
             "this node now coordinates an open transaction, which only a new connection can end";
         End::Because(CloseReason::Redirected, why.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::timeout;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_bystanders_connection_ends_only_when_it_is_idle() {
+        let (moves, handovers) = watch::channel(Handovers::default());
+        let mut handover = Handover::Any { handovers, last_request: Instant::now() };
+        assert!(timeout(10 * QUIET, handover.due()).await.is_err(), "nothing has moved");
+        moves.send_modify(|all| all[0] += 1);
+        for _ in 0..10 {
+            handover.note(ApiKey::Metadata, 6);
+            assert!(timeout(QUIET / 2, handover.due()).await.is_err(), "it is in use");
+        }
+        assert!(timeout(QUIET, handover.due()).await.is_ok());
     }
 }

@@ -183,7 +183,8 @@ async fn read_requests(
                 biased;
                 () = stopped => return Err(End::Quietly),
                 begun = frames.begin(is_authenticated) => begun?,
-                end = dispatcher.handover.due() => return Err(end),
+                // kafkajs would take an interrupted sign-in for a wrong password.
+                end = dispatcher.handover.due(), if is_authenticated => return Err(end),
             };
             let is_produce = begun.bytes.starts_with(&ApiKey::Produce.code().to_be_bytes());
             let count = if is_produce { 1 } else { IN_FLIGHT_MAX };
