@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use polyraft::NodeId;
 
-use super::world::{CALM, FIRST, World};
+use super::world::{FIRST, World};
 use super::{Report, Run};
 use crate::harness::memory_node::keep_short_logs;
 
@@ -20,8 +20,7 @@ pub(super) async fn play(run: Run) -> Report {
     options.slice_takes = Duration::from_millis(world.dice.pick(&[0, 2, 20]));
     keep_short_logs(&mut options.settings, world.dice.pick(&[256, 1 << 20]));
     world.start_first(3, &[FIRST]);
-    let is_led = |world: &World| world.cluster.nodes.iter().all(|it| it.api.unready().is_empty());
-    assert!(world.wait_for(CALM.as_millis() as u64, is_led).await, "{}", world.describe());
+    world.wait_ready().await;
     let victim = world.any_running().id;
     compare(&mut world, 2).await;
     if world.dice.per_mille(500) {

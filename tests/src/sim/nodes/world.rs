@@ -145,6 +145,12 @@ impl World {
         self.running().into_iter().filter(|node| !cut.contains(node)).collect()
     }
 
+    /// Returns once every node is ready. Panics if that takes longer than [`CALM`].
+    pub async fn wait_ready(&self) {
+        let is_ready = |it: &Self| it.cluster.nodes.iter().all(|it| it.api.unready().is_empty());
+        assert!(self.wait_for(CALM.as_millis() as u64, is_ready).await, "{}", self.describe());
+    }
+
     /// Returns node 1, once every node is ready and has the registry.
     pub async fn bootstrap_registry(&mut self) -> Node {
         // The first change does it.

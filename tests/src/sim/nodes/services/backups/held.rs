@@ -13,7 +13,6 @@ use super::Operator;
 use super::records::{Refused, TOPIC};
 use crate::sim::nodes::services::kafka::delete_topic;
 use crate::sim::nodes::services::kafka::records::Record;
-use crate::sim::nodes::world::{CALM, World};
 use crate::sim::nodes::{Report, Run};
 
 /// That of release 0.1.2, the last one whose offsets do not jump, the first whose offsets do, and the last without checksums.
@@ -49,9 +48,7 @@ pub async fn play(run: Run) -> Report {
                 let remains = this.crash(node).await;
                 this.start(node, remains);
             }
-            let is_ready =
-                |it: &World| it.cluster.nodes.iter().all(|it| it.api.unready().is_empty());
-            assert!(this.world.wait_for(CALM.as_millis() as u64, is_ready).await);
+            this.world.wait_ready().await;
             this.world.note("restarted", String::new);
         }
         assert_eq!(this.answer(0, batch(0, 1)).await, Ok(offset), "a retry");
