@@ -6,6 +6,7 @@ use crate::protocol::api_versions::ApiVersionsRequest;
 use crate::protocol::end_txn::*;
 use crate::protocol::find_coordinator::*;
 use crate::protocol::init_producer_id::*;
+use crate::security::testing::{Hash, encoded_user};
 use crate::transactions::{checked_partition_of, coordinate};
 
 const ID: &str = "id";
@@ -75,4 +76,17 @@ async fn a_connection_that_could_not_end_the_open_transaction_ends_before_its_cl
     for client in [&mut old, &mut reader, &mut newer] {
         client.call_as_older(&find).await;
     }
+}
+
+#[tokio::test]
+async fn a_move_ends_no_connection_before_its_sign_in() {
+    let brokers = Brokers::start(1, true, |it| it).await;
+    let user = encoded_user(Some("secret"), &[]);
+    assert_eq!(brokers.broker(1).swap_user("ada", None, Some(user)).await, Ok(true));
+    let mut client = brokers.connect(1).await;
+    client.call_as_older(&ApiVersionsRequest::default()).await;
+    brokers.broker(1).handovers.send_modify(|all| all[0] += 1);
+    assert!(timeout(Duration::from_secs(1), client.frame()).await.is_err(), "it has ended");
+    assert_eq!(client.sign_in_as("ada", "secret", Hash::Sha256).await, NONE);
+    assert_eq!(timeout(Duration::from_secs(120), client.frame()).await, Ok(None));
 }
