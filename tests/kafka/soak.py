@@ -145,7 +145,8 @@ def judge(samples: list[list[list[float]]]) -> None:
 def soak(options: argparse.Namespace, folder: Path) -> None:
     chance, stopped = random.Random(options.seed), threading.Event()
     samples: list[list[list[float]]] = []
-    cluster = Cluster(options.binary, folder, 5, base_port=options.base_port, chaos=True, kafka={"auto_create_topics": False})
+    tables = {"storage": {"journal_bytes_max": options.journal}, "limits": {"catch_up_bytes": options.journal}} if options.journal else {}
+    cluster = Cluster(options.binary, folder, 5, base_port=options.base_port, chaos=True, kafka={"auto_create_topics": False}, tables=tables)
     with cluster, ThreadPoolExecutor() as pool, contextlib.ExitStack() as stack:
         stack.callback(stopped.set)
         cluster.cli("topic", "create", STEADY, "--kind", "kafka", "--partitions", PARTITIONS)
@@ -171,6 +172,7 @@ if __name__ == "__main__":
     parser = script.flags(__doc__)
     parser.add_argument("--minutes", type=float, default=60, help="default: 60; --small takes one, and judges no growth")
     parser.add_argument("--seed", type=int, default=1, help="of the faults")
+    parser.add_argument("--journal", metavar="SIZE", help="the journal's limit, such as 2MiB: its index grows until that is reached")
     arguments = parser.parse_args()
     if arguments.small:
         arguments.minutes = 1
