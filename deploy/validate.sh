@@ -169,7 +169,7 @@ readonly SERVER='{"server":{"watch_progress_interval":"5s","quota_per_keyspace":
 readonly PROGRAM='{"program":"/usr/local/bin/service","extraConfig":"[server.service]\namount_max = 5\n",
     "backup":{"claim":"backups"},"adminTokens":{"roles":["read","operate"]}}'
 readonly KAFKA='{"kafka":{"enabled":true,"sasl":true,"autoCreateTopics":false,"defaultPartitions":12,
-    "tls":{"secret":"brokers","clientCertificates":true}}}'
+    "cleanerMemoryBytes":"256MiB","cleanerBytesPerSecond":"64MiB","tls":{"secret":"brokers","clientCertificates":true}}}'
 readonly KAFKA_OUTSIDE='{"firstNode":4,"kafka":{"enabled":true,"port":9094,"allowAnonymous":true,"tls":{"certManager":true},
     "advertise":"kafka-{id}.example.com:9094","nodeServices":{"type":"LoadBalancer","annotations":{"host":"kafka-{id}"}}}}'
 readonly SECURE_EXTRAS='{"serviceMonitor":{"enabled":true},"backup":{"claim":"backups"}}'
@@ -323,6 +323,8 @@ check_kafka() {
     grep -x 'sasl = true' "$split/in-force.toml"
     grep -x 'auto_create_topics = false' "$split/in-force.toml"
     grep -x 'default_partitions = 12' "$split/in-force.toml"
+    grep -x 'cleaner_memory_bytes = "256MiB"' "$split/in-force.toml"
+    grep -x 'cleaner_bytes_per_second = "64MiB"' "$split/in-force.toml"
     grep -x 'ca = "/etc/polyraft/kafka/ca.crt"' "$split/in-force.toml"
 }
 

@@ -49,6 +49,9 @@ kafka:
   allowAnonymous: false
   autoCreateTopics: true
   defaultPartitions: 1
+  # For compacted topics, in MiB or GiB, such as "64MiB". "" means the default of deploy/CONFIGURATION.md.
+  cleanerMemoryBytes: ""
+  cleanerBytesPerSecond: ""
   tls:
     # Each node shows its own certificate, as with `tls` below.
     nodeCertificates: false

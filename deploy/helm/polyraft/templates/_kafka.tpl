@@ -30,6 +30,12 @@
     allow_anonymous = {{ dig "allowAnonymous" false . }}
     auto_create_topics = {{ dig "autoCreateTopics" true . }}
     default_partitions = {{ int (dig "defaultPartitions" 1 .) }}
+    {{- with .cleanerMemoryBytes }}
+    cleaner_memory_bytes = {{ quote . }}
+    {{- end }}
+    {{- with .cleanerBytesPerSecond }}
+    cleaner_bytes_per_second = {{ quote . }}
+    {{- end }}
     {{- if include "polyraft.kafkaSecret" $ }}
 
     [server.kafka.tls]
