@@ -1,4 +1,4 @@
-//! The service: the state machines of its three kinds, its listener and its background tasks.
+//! The service: the state machines of its four kinds, its listener and its background tasks.
 //!
 //! Every node has the state machines and retention. Only one with `[server.kafka]` listens.
 
