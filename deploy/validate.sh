@@ -323,8 +323,8 @@ check_kafka() {
     grep -x 'sasl = true' "$split/in-force.toml"
     grep -x 'auto_create_topics = false' "$split/in-force.toml"
     grep -x 'default_partitions = 12' "$split/in-force.toml"
-    grep -x 'cleaner_memory_bytes = "256MiB"' "$split/in-force.toml"
-    grep -x 'cleaner_bytes_per_second = "64MiB"' "$split/in-force.toml"
+    grep -x "cleaner_memory_bytes = $((256 << 20))" "$split/in-force.toml"
+    grep -x "cleaner_bytes_per_second = $((64 << 20))" "$split/in-force.toml"
     grep -x 'ca = "/etc/polyraft/kafka/ca.crt"' "$split/in-force.toml"
 }
 
