@@ -83,8 +83,7 @@ impl Handover {
             Self::Own(due) => due.await,
             Self::None => pending().await,
         }
-        let why =
-            "this node now coordinates an open transaction, which only a new connection can end";
+        let why = "this node now coordinates an open transaction that may be this client's";
         End::Because(CloseReason::Redirected, why.into())
     }
 }
