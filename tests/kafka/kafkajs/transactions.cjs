@@ -11,8 +11,8 @@ const { Kafka, logLevel } = require("kafkajs");
 const [brokers, topic, moves] = argv.slice(2);
 const kafka = new Kafka({ brokers: brokers.split(","), logLevel: logLevel.NOTHING });
 
-async function connected() {
-  const producer = kafka.producer({ transactionalId: topic, idempotent: true, maxInFlightRequests: 1 });
+async function connected(transactionalId = topic) {
+  const producer = kafka.producer({ transactionalId, idempotent: true, maxInFlightRequests: 1 });
   await producer.connect();
   return producer;
 }
@@ -30,8 +30,8 @@ async function written(producer, value) {
 }
 
 /** @param {string} last */
-async function readUpTo(last) {
-  const consumer = kafka.consumer({ groupId: `${topic}-reader` });
+async function readUpTo(last, groupId = `${topic}-reader`) {
+  const consumer = kafka.consumer({ groupId });
   await consumer.subscribe({ topic, fromBeginning: true });
   /** @type {string[]} */
   const values = [];
@@ -60,6 +60,29 @@ async function commitAcrossMoves(producer) {
   }
 }
 
+/**
+ * kafkajs notices only one abort with each record.
+ * @param {import("kafkajs").Admin} admin
+ */
+async function readFromWithinAborts(admin) {
+  const producers = await Promise.all(["a", "b", "c"].map((name) => connected(`${topic}-${name}`)));
+  const open = [];
+  for (const producer of producers) open.unshift(await written(producer, "7"));
+  const offsets = [];
+  for (const transaction of open) {
+    const [{ baseOffset }] = await transaction.send({ topic, messages: [{ value: "7" }] });
+    offsets.push(String(baseOffset));
+    await transaction.abort();
+    await setTimeout(200);
+  }
+  await (await written(producers[2], "8")).commit();
+  await (await written(producers[0], "9")).commit();
+  const groupId = `${topic}-within`;
+  await admin.setOffsets({ groupId, topic, partitions: [{ partition: 0, offset: offsets[0] }] });
+  assert.deepEqual(await readUpTo("9", groupId), ["8", "9"]);
+  await Promise.all(producers.map((it) => it.disconnect()));
+}
+
 async function main() {
   const [old, successor, admin] = [await connected(), await connected(), kafka.admin()];
   await (await written(old, "1")).abort();
@@ -72,6 +95,8 @@ async function main() {
   assert.deepEqual(await readUpTo("4"), ["2", "4"]);
   const [{ partitions }] = await admin.fetchOffsets({ groupId: topic, topics: [topic] });
   assert.equal(partitions[0].offset, "4");
+  // Not for Kafka, which names the true start of each abort.
+  if (moves !== "[]") await readFromWithinAborts(admin);
   await commitAcrossMoves(successor);
   await Promise.all([old, successor, admin].map((it) => it.disconnect()));
 }

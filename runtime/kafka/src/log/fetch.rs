@@ -307,9 +307,10 @@ async fn committed(
         return Ok(records);
     }
     may_pause().await;
-    records.aborts =
-        partition.aborts(place, records.headers().into_iter(), known.aborts_end).await?;
-    Ok(if records.aborts.is_confirmed { records } else { Records::default() })
+    let headers = records.headers();
+    let aborts = partition.aborts(place, headers.iter().copied(), known.aborts_end).await?;
+    records.aborts = aborts.first_batches(headers);
+    Ok(if aborts.is_confirmed { records } else { Records::default() })
 }
 
 /// For a segment in which a read has met damage.
@@ -465,11 +466,10 @@ impl Fetched {
                 set_bounds(answer, known);
                 let mut end = known.end;
                 if let Some(aborted) = &mut answer.aborted_transactions {
-                    aborted.extend(aborts.aborts.iter().map(|it| AbortedTransaction {
+                    aborted.extend(aborts.iter().map(|it| AbortedTransaction {
                         producer_id: it.producer_id,
-                        first_offset: it.first_offset,
+                        first_offset: it.base_offset,
                     }));
-                    aborted.sort_by_key(|it| it.first_offset);
                     end = known.stable();
                 }
                 self.large = self.large.take().or(large);

@@ -52,8 +52,8 @@ pub struct Records {
     /// Whole batches, or the placeholder of `large`.
     pub bytes: Bytes,
     pub large: Option<LargeBatch>,
-    /// For `read_committed`.
-    pub aborts: Aborts,
+    /// For `read_committed`: the first batch here of each aborted transaction.
+    pub aborts: Vec<BatchHeader>,
 }
 
 /// The result of a read that has a limit in bytes.

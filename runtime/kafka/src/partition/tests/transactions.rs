@@ -25,14 +25,18 @@ impl Log {
         (answer.stable(), answer.end)
     }
 
-    /// The first offsets of the aborts among the batches of `read`.
-    fn aborts(&self, place: Place, read: &[BatchHeader]) -> Option<Vec<i64>> {
+    fn aborts_among(&self, place: Place, read: &[BatchHeader]) -> Aborts {
         let query =
             AbortsQuery::of((place.segment.file(), place.position), read.iter().copied(), i64::MAX)
                 .unwrap();
         let answer =
             self.machine.query(&self.state, &[vec![ABORTS_QUERY], query.encode_to_vec()].concat());
-        let Aborts { is_confirmed, aborts } = Aborts::decode(answer.unwrap()).unwrap();
+        Aborts::decode(answer.unwrap()).unwrap()
+    }
+
+    /// The first offsets of the aborts among the batches of `read`.
+    fn aborts(&self, place: Place, read: &[BatchHeader]) -> Option<Vec<i64>> {
+        let Aborts { is_confirmed, aborts } = self.aborts_among(place, read);
         is_confirmed.then(|| aborts.iter().map(|it| it.first_offset).collect())
     }
 
@@ -87,6 +91,30 @@ fn aborts_last_as_long_as_their_batches_and_do_not_count_for_removed_ones() {
     log.apply(&Trim { offset: -1, ..Trim::default() }.command()).unwrap();
     assert_eq!(log.aborts(place, &read), None);
     assert!(rows::ABORTS.first::<aborts::Abort>(&log.state, 0..i64::MAX, 1).unwrap().is_empty());
+}
+
+#[test]
+fn for_a_consumer_each_abort_begins_at_the_first_of_its_records_that_it_gets() {
+    let mut log = Log::new();
+    for (id, sequence) in [(1, 0), (2, 0), (3, 0), (3, 1), (1, 1), (3, 2)] {
+        log.write(id, 10, sequence).unwrap();
+    }
+    (1..=3).for_each(|id| log.end(id, 10, false));
+    for (id, sequence, commits) in [(2, 1, true), (3, 3, false)] {
+        log.write(id, 11, sequence).unwrap();
+        log.end(id, 11, commits);
+    }
+    let place = log.start_place();
+    let told = |read: &[BatchHeader]| {
+        let first = log.aborts_among(place, read).first_batches(read.to_vec());
+        Vec::from_iter(first.iter().map(|it| (it.producer_id, it.base_offset)))
+    };
+    let mut read = log.near(place);
+    assert_eq!(told(&read), [(1, 0), (2, 1), (3, 2), (3, 11)]);
+    assert_eq!(told(&read[3..]), [(3, 3), (1, 4), (3, 11)]);
+    // As after compaction.
+    read[3].records = 0;
+    assert_eq!(told(&read[3..]), [(1, 4), (3, 5), (3, 11)]);
 }
 
 #[test]

@@ -109,7 +109,7 @@ impl Reader {
 }
 
 impl Reading {
-    /// Skips aborted records as Kafka's clients do.
+    /// Skips aborted records as Kafka's clients do. kafkajs notices only one abort with each record.
     fn take(&mut self, answer: PartitionData, ledger: &mut Ledger) {
         (self.stable, self.end) =
             (self.stable.max(answer.last_stable_offset), self.end.max(answer.high_watermark));
@@ -119,12 +119,11 @@ impl Reading {
         while data.has_remaining() {
             self.position =
                 (&data[..]).get_i64() + i64::from((&data[LAST_DELTA_AT..]).get_i32()) + 1;
-            aborting.extend(
-                aborts
-                    .extract_if(.., |it| it.first_offset < self.position)
-                    .map(|it| it.producer_id.0),
-            );
-            for record in RecordBatchDecoder::decode(&mut data).expect("a valid batch").records {
+            let records = RecordBatchDecoder::decode(&mut data).expect("a valid batch").records;
+            let begun = Vec::from_iter(aborts.extract_if(.., |it| it.first_offset < self.position));
+            assert!(begun.len() <= records.len().min(1), "kafkajs would miss one of {begun:?}");
+            aborting.extend(begun.iter().map(|it| it.producer_id.0));
+            for record in records {
                 let (key, value) =
                     (record.key.unwrap_or_default(), record.value.unwrap_or_default());
                 let epoch = record.producer_epoch;
