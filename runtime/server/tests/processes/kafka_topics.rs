@@ -44,10 +44,9 @@ fn the_clusters_defaults_follow_a_restored_topic_and_keep_their_holder() {
     old.fails(1, "topic delete __kafka_cluster --accept-data-loss", "defaults log.retention.ms");
     old.succeeds(1, &format!("cluster backup {backups}"), "");
 
-    let said = other.succeeds(1, &format!("cluster restore {backups} --group t"), "");
-    assert!(!said.contains("restored users"), "{said}");
+    other.succeeds(1, &format!("cluster restore {backups} --group t"), "");
     other.succeeds(1, "topic describe t --json", r#""retention.ms":"-1""#);
-    new.succeeds(1, &format!("cluster restore {backups}"), "restored users");
+    new.succeeds(1, &format!("cluster restore {backups}"), "");
     new.succeeds(1, "topic describe __kafka_cluster --json", r#""log.retention.ms":"-1""#);
 
     old.succeeds(1, "topic alter __kafka_cluster --set log.retention.ms=1000", "");

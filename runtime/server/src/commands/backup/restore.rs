@@ -176,11 +176,11 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), CommandError> {
     };
     print(&format!("{}\n{}", summary(&done.backup), unconfirmed(&done.backup.manifest, is_meant)))?;
     done.warnings.iter().try_for_each(|warning| print(&format!("warning: {warning}\n")))?;
-    let has_kind = |kind| {
-        let mut meant = done.backup.manifest.groups.iter().filter(|it| is_meant(&it.title));
-        meant.any(|it| PartitionName::parse(&it.name).map_or(KEYSPACE, |it| it.kind) == kind)
-    };
-    if done.has_settings && has_kind(PARTITION_KIND) {
+    let is_of_kafka =
+        |name: &str| PartitionName::parse(name).is_some_and(|it| it.kind == PARTITION_KIND);
+    if done.has_settings
+        && done.backup.manifest.groups.iter().any(|it| is_of_kafka(&it.name) && is_meant(&it.title))
+    {
         print(&format!(
             "retention waits at least until {}; to end that earlier: polyraft topic alter TOPIC --unset {RETENTION_HOLD_SETTING}\n",
             time(held_until_ms)
@@ -194,11 +194,9 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), CommandError> {
         let titles = lines(done.replaced.iter().map(|title| format!("{title:?}")));
         print(&format!("the earlier data of these is deleted:{titles}\n"))?;
     }
-    if has_kind(KEYSPACE) || has_kind(CLUSTER_KIND) {
-        print(
-            "restored users and passwords are the backup's; see `polyraft keyspace reset-root` and `polyraft kafka user set`\n",
-        )?;
-    }
+    print(
+        "any restored users have the backup's passwords; see `polyraft keyspace reset-root` and `polyraft kafka user set`\n",
+    )?;
     print(&format!("groups restored: {restored}{skipped}; {took:.1} s\n"))?;
     check_replicas(&done)
 }
