@@ -372,13 +372,32 @@ impl Unread {
         self.known.place.as_ref().map_or(usize::MAX, Place::bytes_left).min(self.bytes_max)
     }
 
+    /// It goes past the one batch that compaction may leave without records. kafkajs would ask for that again and again.
     async fn read(
         self,
         cluster: Arc<Cluster>,
         bytes_max: usize,
         at_least_one: bool,
     ) -> Result<(Answer, Records), ErrorCode> {
-        let Self { partition, offset, mut known, skips_lost, is_for_committed, .. } = self;
+        let (known, records) = self.read_segment(&cluster, bytes_max, at_least_one).await?;
+        let end = if self.is_for_committed { known.stable() } else { known.end };
+        if let Some(offset) = records.offset_after_empty().filter(|it| *it < end) {
+            let next = Self { offset, known: Answer { place: None, ..known }, ..self };
+            let (known, later) = next.read_segment(&cluster, bytes_max, at_least_one).await?;
+            if !later.bytes.is_empty() {
+                return Ok((known, later));
+            }
+        }
+        Ok((known, records))
+    }
+
+    async fn read_segment(
+        &self,
+        cluster: &Cluster,
+        bytes_max: usize,
+        at_least_one: bool,
+    ) -> Result<(Answer, Records), ErrorCode> {
+        let Self { ref partition, offset, mut known, skips_lost, is_for_committed, .. } = *self;
         let is_within = |known: &Answer| {
             (known.start..known.end).contains(&offset) || known.is_end(offset, skips_lost)
         };
@@ -397,12 +416,12 @@ impl Unread {
                 .await
             {
                 Ok(records) if is_for_committed => {
-                    let records = committed(&partition, (place, &known), records).await;
+                    let records = committed(partition, (place, &known), records).await;
                     Ok((known, records.map_err(code_of_read)?))
                 }
                 Ok(records) => Ok((known, records)),
                 // Clients pass this code to the application. They retry a storage error in silence.
-                Err(ReadError::Damaged { .. }) if is_beyond_repair(&cluster, &partition, place) => {
+                Err(ReadError::Damaged { .. }) if is_beyond_repair(cluster, partition, place) => {
                     Err(ErrorCode::CORRUPT_MESSAGE)
                 }
                 Err(error) => Err(code_of_read(error)),

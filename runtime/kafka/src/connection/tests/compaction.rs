@@ -71,6 +71,19 @@ async fn each_key_keeps_its_last_value_and_a_fetch_in_any_gap_gets_ahead() {
 }
 
 #[tokio::test]
+async fn a_fetch_brings_the_records_behind_an_emptied_batch() {
+    let brokers = Brokers::start(1, false, compacted).await;
+    let mut client = brokers.lead(1, 0).await;
+    let of = |value| keyed_batch(Codec::None, &[(1, Some(b"k"), value)]);
+    assert_eq!(client.produce(-1, of(None)).await, Ok(0));
+    until(async || (client.records_from(0, 1).await == (vec![], 1)).then_some(())).await;
+    assert_eq!(client.produce(-1, of(Some(b"v"))).await, Ok(1));
+    for bytes_max in [1, 1 << 20] {
+        assert_eq!(client.records_from(0, bytes_max).await, (vec![1], 2));
+    }
+}
+
+#[tokio::test]
 async fn a_compacted_topic_refuses_records_without_keys_and_deletions() {
     let brokers = Brokers::start(1, false, compacted).await;
     let mut client = brokers.lead(1, 0).await;
