@@ -9,6 +9,7 @@ import (
 	"log"
 	"net"
 	"os"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -19,6 +20,9 @@ const waitMax = 2 * time.Minute
 
 var formatter = kmsg.NewRequestFormatter(kmsg.FormatterClientID("same"))
 
+// Kafka verifies concurrent writes of transactions together, and picks all their error codes by the version of the first.
+var writing sync.Mutex
+
 type connection struct {
 	address string
 	socket  net.Conn
@@ -28,6 +32,10 @@ type connection struct {
 
 // call returns the response, or nil if the server closed the connection instead.
 func (c *connection) call(request kmsg.Request) kmsg.Response {
+	if key := kmsg.Key(request.Key()); key == kmsg.Produce || key == kmsg.TxnOffsetCommit {
+		writing.Lock()
+		defer writing.Unlock()
+	}
 	if c.socket == nil {
 		socket, err := net.DialTimeout("tcp", c.address, waitMax)
 		if err != nil {
