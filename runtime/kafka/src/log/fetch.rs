@@ -372,7 +372,7 @@ impl Unread {
         self.known.place.as_ref().map_or(usize::MAX, Place::bytes_left).min(self.bytes_max)
     }
 
-    /// It goes past the one batch that compaction may leave without records. kafkajs would ask for that again and again.
+    /// Skips the one batch that compaction may leave without records. kafkajs would fetch that batch again and again.
     async fn read(
         self,
         cluster: Arc<Cluster>,

@@ -65,8 +65,8 @@ impl Aborts {
 
     /// For each abort, the first of these batches that has its records.
     ///
-    /// Consumers are told that it begins there. kafkajs notices only one more abort with each record, so it would miss
-    /// some of those that began before its position.
+    /// A fetch gives that batch's offset as the abort's first offset. kafkajs handles only one abort per record, so it
+    /// would miss some of those that began before its position.
     pub fn first_batches(&self, mut headers: Vec<BatchHeader>) -> Vec<BatchHeader> {
         let mut markers = BTreeSet::new();
         headers
