@@ -61,7 +61,7 @@ async function commitAcrossMoves(producer) {
 }
 
 /**
- * kafkajs notices only one abort with each record.
+ * kafkajs notices only one abort with each record, and takes a key of four zero bytes for an abort marker.
  * @param {import("kafkajs").Admin} admin
  */
 async function readFromWithinAborts(admin) {
@@ -70,7 +70,7 @@ async function readFromWithinAborts(admin) {
   for (const producer of producers) open.unshift(await written(producer, "7"));
   const offsets = [];
   for (const transaction of open) {
-    const [{ baseOffset }] = await transaction.send({ topic, messages: [{ value: "7" }] });
+    const [{ baseOffset }] = await transaction.send({ topic, messages: [{ key: Buffer.alloc(4), value: "7" }] });
     offsets.push(String(baseOffset));
     await transaction.abort();
     await setTimeout(200);
@@ -95,7 +95,7 @@ async function main() {
   assert.deepEqual(await readUpTo("4"), ["2", "4"]);
   const [{ partitions }] = await admin.fetchOffsets({ groupId: topic, topics: [topic] });
   assert.equal(partitions[0].offset, "4");
-  // Not for Kafka, which names the true start of each abort.
+  // Not for Kafka, which leaves it to the client to filter aborted records.
   if (moves !== "[]") await readFromWithinAborts(admin);
   await commitAcrossMoves(successor);
   await Promise.all([old, successor, admin].map((it) => it.disconnect()));

@@ -6,6 +6,7 @@
 //!
 //! Promise: no fetch waits for memory. While slow consumers hold it all, responses are small. `OFFSET_OUT_OF_RANGE`, which makes
 //! a consumer reset, comes only from a linearizable read.
+//! `read_committed` gets no aborted record, so no consumer has to filter them.
 //! Fetch sessions are declined, so each request names all its partitions.
 
 use std::sync::Arc;
@@ -73,7 +74,9 @@ pub struct Fetched {
     pub memory: Option<OwnedSemaphorePermit>,
     /// Its first batch, if the response has only a placeholder for that.
     pub large: Option<LargeBatch>,
+    /// Limits count aborted batches too, as in Kafka.
     bytes: usize,
+    withheld_bytes: usize,
     /// It has an error, or more records are there already.
     is_urgent: bool,
 }
@@ -111,7 +114,7 @@ impl Logs {
             fetched = self.gather((caller, ahead), version, &request, None).await;
         }
         self.add_hints(caller, &mut fetched.response, version);
-        METERS.fetched_bytes.increment(fetched.bytes as u64);
+        METERS.fetched_bytes.increment((fetched.bytes - fetched.withheld_bytes) as u64);
         fetched
     }
 
@@ -294,7 +297,7 @@ fn look_up(
     })
 }
 
-/// Those of `records` that are decided, with their aborts. None if compaction or retention has come between: the client asks again.
+/// Those of `records` that are committed. None if compaction or retention has come between: the client asks again.
 async fn committed(
     partition: &Partition,
     (place, known): (Place, &Answer),
@@ -307,9 +310,8 @@ async fn committed(
         return Ok(records);
     }
     may_pause().await;
-    let headers = records.headers();
-    let aborts = partition.aborts(place, headers.iter().copied(), known.aborts_end).await?;
-    records.aborts = aborts.first_batches(headers);
+    let aborts = partition.aborts(place, records.headers().into_iter(), known.aborts_end).await?;
+    records.withhold(&aborts);
     Ok(if aborts.is_confirmed { records } else { Records::default() })
 }
 
@@ -336,7 +338,7 @@ impl Unread {
         self.known.place.is_none() && (self.known.start..self.known.end).contains(&self.offset)
     }
 
-    /// Whether its reader must be spared some records, or told of their aborts.
+    /// Whether its reader must be spared some records.
     fn meets_transactions(&self) -> bool {
         self.is_for_committed
             && (self.known.open_from.is_some() || self.offset < self.known.aborts_end)
@@ -380,7 +382,7 @@ impl Unread {
         at_least_one: bool,
     ) -> Result<(Answer, Records), ErrorCode> {
         let (known, records) = self.read_segment(&cluster, bytes_max, at_least_one).await?;
-        let end = if self.is_for_committed { known.stable() } else { known.end };
+        let end = known.end_for(self.is_for_committed);
         if let Some(offset) = records.offset_after_empty().filter(|it| *it < end) {
             let next = Self { offset, known: Answer { place: None, ..known }, ..self };
             let (known, later) = next.read_segment(&cluster, bytes_max, at_least_one).await?;
@@ -433,7 +435,7 @@ impl Unread {
 
 impl Fetched {
     fn new(response: FetchResponse) -> Self {
-        Self { response, memory: None, large: None, bytes: 0, is_urgent: false }
+        Self { response, memory: None, large: None, bytes: 0, withheld_bytes: 0, is_urgent: false }
     }
 
     /// Fills the response in the request's order. Only its first batch may exceed a limit.
@@ -481,19 +483,13 @@ impl Fetched {
     ) {
         let answer = &mut self.response.responses[topic].partitions[partition];
         match read {
-            Ok((known, Records { bytes: records, large, aborts })) => {
+            Ok((known, Records { bytes: records, large, withheld_bytes })) => {
                 set_bounds(answer, known);
-                let mut end = known.end;
-                if let Some(aborted) = &mut answer.aborted_transactions {
-                    aborted.extend(aborts.iter().map(|it| AbortedTransaction {
-                        producer_id: it.producer_id,
-                        first_offset: it.base_offset,
-                    }));
-                    end = known.stable();
-                }
+                let end = known.end_for(answer.aborted_transactions.is_some());
                 self.large = self.large.take().or(large);
                 self.is_urgent |= self.large.is_some() || offset_after(&records) != Some(end);
-                self.bytes += records.len();
+                self.bytes += records.len() + withheld_bytes;
+                self.withheld_bytes += withheld_bytes;
                 answer.records = Some(records);
             }
             Err(error) => {

@@ -60,24 +60,9 @@ impl Aborts {
 
     /// Whether the records of this batch are aborted.
     pub fn has(&self, header: &BatchHeader) -> bool {
-        self.of(header).is_some()
-    }
-
-    /// For each abort, the first of these batches that has its records.
-    ///
-    /// A fetch gives that batch's offset as the abort's first offset. kafkajs handles only one abort per record, so it
-    /// would miss some of those that began before its position.
-    pub fn first_batches(&self, mut headers: Vec<BatchHeader>) -> Vec<BatchHeader> {
-        let mut markers = BTreeSet::new();
-        headers
-            .retain(|it| it.records > 0 && self.of(it).is_some_and(|it| markers.insert(it.marker)));
-        headers
-    }
-
-    fn of(&self, header: &BatchHeader) -> Option<&Abort> {
         let own = (header.producer_id, header.base_offset);
         let next = self.aborts.partition_point(|it| (it.producer_id, it.marker) <= own);
-        self.aborts.get(next).filter(|it| {
+        self.aborts.get(next).is_some_and(|it| {
             header.is_transactional() && it.producer_id == own.0 && it.first_offset <= own.1
         })
     }

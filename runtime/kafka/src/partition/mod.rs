@@ -41,7 +41,7 @@ pub use self::producers::Producers;
 use self::rows::INDEX_INTERVAL_BYTES;
 pub use self::rows::Segment;
 pub use self::tail::{IN_FLIGHT_BYTES_MAX, Summary, Tail, Tails, Waiter};
-use crate::records::{BatchHeader, HEADER_BYTES};
+use crate::records::{BatchHeader, HEADER_BYTES, marker_for};
 
 /// A first batch above this size is not held in memory for a client.
 const HELD_BYTES_MAX: usize = 4 << 20;
@@ -52,8 +52,8 @@ pub struct Records {
     /// Whole batches, or the placeholder of `large`.
     pub bytes: Bytes,
     pub large: Option<LargeBatch>,
-    /// For `read_committed`: the first batch here of each aborted transaction.
-    pub aborts: Vec<BatchHeader>,
+    /// What was read beyond `bytes`, and left out as aborted.
+    pub withheld_bytes: usize,
 }
 
 /// The result of a read that has a limit in bytes.
@@ -84,6 +84,20 @@ impl Records {
         if let Some(at) = first {
             self.bytes.truncate(at);
         }
+    }
+
+    /// Drops the aborted batches. If the last batch is one, a marker takes its place, so that the consumer gets ahead.
+    pub fn withhold(&mut self, aborts: &Aborts) {
+        let headers = self.headers();
+        if !headers.iter().any(|it| aborts.has(it)) {
+            return;
+        }
+        let marker = headers.last().filter(|it| aborts.has(it)).map(marker_for);
+        let kept = batches(&self.bytes).filter(|(_, it)| !aborts.has(it));
+        let kept = kept.map(|(at, it)| &self.bytes[at..at + it.bytes]).chain(marker.as_deref());
+        let bytes = Bytes::from(Vec::from_iter(kept).concat());
+        let withheld_bytes = self.bytes.len().saturating_sub(bytes.len());
+        *self = Self { bytes, large: None, withheld_bytes };
     }
 
     /// The offset after these batches, if there are some and none has a record.

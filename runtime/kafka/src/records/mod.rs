@@ -28,6 +28,6 @@ pub use checksum::Checksum;
 pub use fingerprint::fingerprint;
 pub use header::{BatchHeader, HEADER_BYTES};
 pub use lookup::{first_at_or_after, latest_from};
-pub use marker::marker;
+pub use marker::{marker, marker_for};
 pub use rewrite::{Keyed, Unreadable, each_key, rewrite};
 pub use validation::{Invalid, Rules, check, with_append_time};

@@ -147,21 +147,43 @@ func (b *batch) encode(s *side) []byte {
 	return damaged(b.damageWhole, data)
 }
 
-// addBatches leaves out a partial batch at the end, as clients do.
+// addBatches leaves out a partial batch at the end, as clients do. Of Kafka's it also leaves out the aborted ones, which polyraft
+// does not send, and expects an abort marker in the place of a last one.
 func (f *flattener) addBatches(prefix string, data []byte, at place) {
+	var withheld *kmsg.RecordBatch
 	for len(data) >= lengthEnd {
 		size := lengthEnd + int(binary.BigEndian.Uint32(data[lengthAt:]))
 		var b kmsg.RecordBatch
 		if size > len(data) || b.ReadFrom(data[:size]) != nil {
-			return
+			break
 		}
-		f.fields[fmt.Sprintf("%sBatches[%d]", prefix, b.FirstOffset)] = fmt.Sprintf(
-			"(%d records to +%d, attributes %d, %s to %s, epoch %s, producer %s/%d/%d, content %08x, intact %t, aborted %t)",
-			b.NumRecords, b.LastOffsetDelta, b.Attributes, timeName(b.FirstTimestamp), timeName(b.MaxTimestamp),
-			f.side.epochName(b.PartitionLeaderEpoch, at), f.side.producerName(b.ProducerID), b.ProducerEpoch, b.FirstSequence,
-			crc32.ChecksumIEEE(b.Records), uint32(b.CRC) == crc32.Checksum(data[attributesAt:size], castagnoli), f.isAborted(b))
+		if f.side == f.episode.sides[0] && f.isAborted(b) {
+			withheld = &b
+		} else {
+			withheld = nil
+			f.addBatch(prefix, b, uint32(b.CRC) == crc32.Checksum(data[attributesAt:size], castagnoli), at)
+		}
 		data = data[size:]
 	}
+	if withheld != nil {
+		f.addBatch(prefix, markerFor(*withheld), true, at)
+	}
+}
+
+func (f *flattener) addBatch(prefix string, b kmsg.RecordBatch, isIntact bool, at place) {
+	f.fields[fmt.Sprintf("%sBatches[%d]", prefix, b.FirstOffset)] = fmt.Sprintf(
+		"(%d records to +%d, attributes %d, %s to %s, epoch %s, producer %s/%d/%d, content %08x, intact %t, aborted %t)",
+		b.NumRecords, b.LastOffsetDelta, b.Attributes, timeName(b.FirstTimestamp), timeName(b.MaxTimestamp),
+		f.side.epochName(b.PartitionLeaderEpoch, at), f.side.producerName(b.ProducerID), b.ProducerEpoch, b.FirstSequence,
+		crc32.ChecksumIEEE(b.Records), isIntact, f.isAborted(b))
+}
+
+func markerFor(b kmsg.RecordBatch) kmsg.RecordBatch {
+	abort := kmsg.Record{Length: 16, Key: make([]byte, 4), Value: make([]byte, 6)}
+	b.FirstOffset, b.LastOffsetDelta = b.FirstOffset+int64(b.LastOffsetDelta), 0
+	b.Attributes, b.FirstTimestamp, b.FirstSequence = transactionalBit|controlBit, b.MaxTimestamp, -1
+	b.NumRecords, b.Records = 1, abort.AppendTo(nil)
+	return b
 }
 
 // isAborted takes the batches in their order, as a consumer does.

@@ -74,7 +74,7 @@ func (f *flattener) addStruct(prefix string, value reflect.Value, at place) {
 		switch {
 		case slices.Contains(notCompared, name):
 		case name == "AbortedTransactions":
-			// Kafka also lists some that have no record in the answer, so each batch's fate is compared.
+			// Only Kafka lists any, so each batch's fate is compared.
 			f.aborts = field.Interface().([]kmsg.FetchResponseTopicPartitionAbortedTransaction)
 		case name == "Partitions" && at.topic == "__consumer_offsets":
 			// Each server has a hash of its own.

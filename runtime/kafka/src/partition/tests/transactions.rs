@@ -94,7 +94,7 @@ fn aborts_last_as_long_as_their_batches_and_do_not_count_for_removed_ones() {
 }
 
 #[test]
-fn for_a_consumer_each_abort_begins_at_the_first_of_its_records_that_it_gets() {
+fn a_consumer_gets_no_aborted_batch_and_a_marker_for_a_last_one() {
     let mut log = Log::new();
     for (id, sequence) in [(1, 0), (2, 0), (3, 0), (3, 1), (1, 1), (3, 2)] {
         log.write(id, 10, sequence).unwrap();
@@ -105,16 +105,18 @@ fn for_a_consumer_each_abort_begins_at_the_first_of_its_records_that_it_gets() {
         log.end(id, 11, commits);
     }
     let place = log.start_place();
-    let told = |read: &[BatchHeader]| {
-        let first = log.aborts_among(place, read).first_batches(read.to_vec());
-        Vec::from_iter(first.iter().map(|it| (it.producer_id, it.base_offset)))
+    let data = log.state.read_file(place.segment.file(), 0, usize::MAX).unwrap().unwrap();
+    let starts = Vec::from_iter(batches(&data).map(|(at, _)| at).chain([data.len()]));
+    // Offsets, and whether each has a marker.
+    let sent = |from: usize, to: usize| {
+        let mut records = Records::from(data.slice(starts[from]..starts[to]));
+        records.withhold(&log.aborts_among(place, &records.headers()));
+        Vec::from_iter(records.headers().iter().map(|it| (it.base_offset, it.is_marker())))
     };
-    let mut read = log.near(place);
-    assert_eq!(told(&read), [(1, 0), (2, 1), (3, 2), (3, 11)]);
-    assert_eq!(told(&read[3..]), [(3, 3), (1, 4), (3, 11)]);
-    // As after compaction.
-    read[3].records = 0;
-    assert_eq!(told(&read[3..]), [(1, 4), (3, 5), (3, 11)]);
+    assert_eq!(sent(0, 4), [(3, true)]);
+    assert_eq!(sent(3, 8), [(6, true), (7, true)]);
+    assert_eq!(sent(9, 12), [(9, false), (10, true), (11, true)]);
+    assert_eq!(sent(9, 13), [(9, false), (10, true), (12, true)]);
 }
 
 #[test]

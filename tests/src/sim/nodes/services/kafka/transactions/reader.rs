@@ -32,6 +32,8 @@ pub struct Reader {
 /// One reading of the partition.
 #[derive(Default)]
 struct Reading {
+    /// `read_uncommitted`, which alone shows the order of aborted records and their markers.
+    is_of_all: bool,
     position: i64,
     /// The highest that it was told of.
     stable: i64,
@@ -60,6 +62,7 @@ impl Reader {
                 clients.step(client, || format!("at {}", reading.position));
             }
             if reading.position >= reading.stable && clients.below(60) == 0 {
+                self.check_order_of_all().await;
                 reading = Reading::default();
             }
             clients.pause_up_to(if clients.is_turbulent() { 100 } else { 500 }).await;
@@ -72,7 +75,18 @@ impl Reader {
         while self.fetch(&mut reading).await.is_none() || reading.position < reading.end {
             sleep(RETRY_PAUSE / 10).await;
         }
+        self.check_order_of_all().await;
         reading.visible
+    }
+
+    /// Ends at the first fetch without records.
+    async fn check_order_of_all(&mut self) {
+        let (mut reading, mut before) = (Reading { is_of_all: true, ..Reading::default() }, 0);
+        while self.fetch(&mut reading).await.is_some()
+            && (before + 1..reading.end).contains(&reading.position)
+        {
+            before = reading.position;
+        }
     }
 
     async fn fetch(&mut self, reading: &mut Reading) -> Option<()> {
@@ -80,11 +94,13 @@ impl Reader {
         let asked = FetchPartition::default()
             .with_partition(self.partition)
             .with_fetch_offset(reading.position);
-        let partitions =
-            vec![asked.with_partition_max_bytes(1 << (10 + self.shared.clients.below(6)))];
+        let doublings = if reading.is_of_all { 10 } else { self.shared.clients.below(6) };
+        let partitions = vec![asked.with_partition_max_bytes(1_024 << doublings)];
         let topics = vec![FetchTopic::default().with_topic(topic()).with_partitions(partitions)];
-        let request =
-            FetchRequest::default().with_max_wait_ms(300).with_min_bytes(1).with_isolation_level(1);
+        let request = FetchRequest::default()
+            .with_max_wait_ms(300)
+            .with_min_bytes(1)
+            .with_isolation_level((!reading.is_of_all).into());
         let patience = if self.shared.clients.is_turbulent() { PATIENCE } else { REQUEST_TIMEOUT };
         let answer = self
             .link
@@ -109,20 +125,15 @@ impl Reader {
 }
 
 impl Reading {
-    /// Skips aborted records as Kafka's clients do. kafkajs notices only one abort with each record.
+    /// Filters nothing: `read_committed` gets no aborted record.
     fn take(&mut self, answer: PartitionData, ledger: &mut Ledger) {
         (self.stable, self.end) =
             (self.stable.max(answer.last_stable_offset), self.end.max(answer.high_watermark));
-        let (mut data, mut aborts) =
-            (answer.records.unwrap_or_default(), answer.aborted_transactions.unwrap_or_default());
-        let mut aborting = BTreeSet::new();
+        let mut data = answer.records.unwrap_or_default();
         while data.has_remaining() {
             self.position =
                 (&data[..]).get_i64() + i64::from((&data[LAST_DELTA_AT..]).get_i32()) + 1;
             let records = RecordBatchDecoder::decode(&mut data).expect("a valid batch").records;
-            let begun = Vec::from_iter(aborts.extract_if(.., |it| it.first_offset < self.position));
-            assert!(begun.len() <= records.len().min(1), "kafkajs would miss one of {begun:?}");
-            aborting.extend(begun.iter().map(|it| it.producer_id.0));
             for record in records {
                 let (key, value) =
                     (record.key.unwrap_or_default(), record.value.unwrap_or_default());
@@ -132,9 +143,7 @@ impl Reading {
                     (!record.control).then_some(&value),
                     ledger,
                 );
-                if record.control && key == [0; 4][..] {
-                    aborting.remove(&record.producer_id);
-                } else if !record.control && !aborting.contains(&record.producer_id) {
+                if !record.control && !self.is_of_all {
                     self.note(&key, value, ledger);
                 }
             }
