@@ -131,7 +131,8 @@ impl SavedGroup {
         (self.group, &self.name, &self.title)
     }
 
-    pub(super) fn is_named(&self, asked: &str) -> bool {
+    /// Whether `asked`, as in [`RestoreOptions::groups`](super::RestoreOptions::groups), means this group.
+    pub fn is_named(&self, asked: &str) -> bool {
         is_named(asked, self.names())
     }
 

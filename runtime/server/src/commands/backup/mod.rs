@@ -216,12 +216,12 @@ pub(super) fn lines(all: impl Iterator<Item = String>) -> String {
 }
 
 /// Empty if every group had a quorum.
-pub(super) fn unconfirmed(manifest: &Manifest, is_meant: impl Fn(&String) -> bool) -> String {
+pub(super) fn unconfirmed(manifest: &Manifest, is_meant: impl Fn(&SavedGroup) -> bool) -> String {
     match lines(
         manifest
             .groups
             .iter()
-            .filter(|it| !it.is_confirmed && is_meant(&it.title))
+            .filter(|it| !it.is_confirmed && is_meant(it))
             .map(|it| format!("{:?}", it.title)),
     ) {
         names if names.is_empty() => names,

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
-use polyraft::backup::{self, BackupError, RestoreOptions, Restored};
+use polyraft::backup::{self, BackupError, RestoreOptions, Restored, SavedGroup};
 use polyraft::{MaintenanceError, PartitionName};
 use polyraft_etcd::mvcc::import::Snapshot;
 use polyraft_kafka::{
@@ -169,17 +169,15 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), CommandError> {
     } else {
         String::new()
     };
-    let is_asked =
-        |title: &str| asked.iter().any(|it| title.split('/').next() == it.split('/').next());
-    let is_meant = |title: &String| {
-        done.restored.contains(title) || is_renamed && (asked.is_empty() || is_asked(title))
-    };
+    let is_asked = |it: &SavedGroup| asked.is_empty() || asked.iter().any(|name| it.is_named(name));
+    let is_meant =
+        |it: &SavedGroup| done.restored.contains(&it.title) || is_renamed && is_asked(it);
     print(&format!("{}\n{}", summary(&done.backup), unconfirmed(&done.backup.manifest, is_meant)))?;
     done.warnings.iter().try_for_each(|warning| print(&format!("warning: {warning}\n")))?;
     let is_of_kafka =
         |name: &str| PartitionName::parse(name).is_some_and(|it| it.kind == PARTITION_KIND);
     if done.has_settings
-        && done.backup.manifest.groups.iter().any(|it| is_of_kafka(&it.name) && is_meant(&it.title))
+        && done.backup.manifest.groups.iter().any(|it| is_of_kafka(&it.name) && is_meant(it))
     {
         print(&format!(
             "retention waits at least until {}; to end that earlier: polyraft topic alter TOPIC --unset {RETENTION_HOLD_SETTING}\n",
