@@ -35,7 +35,7 @@ def lose_others(operator: Operator, node: int) -> list[int]:
 
 
 def recover(operator: Operator, node: int, dead: list[int]) -> None:
-    """Steps 1 to 4. What is lost is compared with the plan."""
+    """Steps 1 to 4. What is lost is compared with the plan, and a restore warns of the survivors' copy."""
     for heading in ("1. Keep the dead nodes down", "2. Save what is left", "3. Make a plan"):
         operator.run(heading, node=node, dead=",".join(map(str, dead)))
     plan, ledger = json.loads(operator.ask(node, "cat /var/tmp/recovery.json") or ""), operator.writer.ledger()
@@ -48,6 +48,10 @@ def recover(operator: Operator, node: int, dead: list[int]) -> None:
         # The last write that was kept is acknowledged after the time at which it was proposed.
         assert lost and lost <= foreseen and len(foreseen) <= len(lost) + 2
         operator.writer.acknowledged[keyspace] -= lost
+    (group,) = [it["group"] for it in plan["groups"] if it["title"] == "orders"]
+    restore = f"polyraft cluster restore {BACKUPS}-survivors --group id:{group} --as copy --dry-run"
+    told = wait_for("a dry run", lambda: operator.ask(node, f"{restore} --token-file /etc/polyraft/tokens/destroy"))
+    assert 'may lack acknowledged writes:\n  "orders"' in told and '"default"' not in told, told
 
 
 def recover_then_wipe(operator: Operator, node: int) -> None:
