@@ -49,9 +49,9 @@ def recover(operator: Operator, node: int, dead: list[int]) -> None:
         assert lost and lost <= foreseen and len(foreseen) <= len(lost) + 2
         operator.writer.acknowledged[keyspace] -= lost
     (group,) = [it["group"] for it in plan["groups"] if it["title"] == "orders"]
-    restore = f"polyraft cluster restore {BACKUPS}-survivors --group id:{group} --as copy --dry-run"
+    restore = f"polyraft cluster restore {BACKUPS}-survivors --group id:{group} --as default --replace --dry-run"
     told = wait_for("a dry run", lambda: operator.ask(node, f"{restore} --token-file /etc/polyraft/tokens/destroy"))
-    assert 'may lack acknowledged writes:\n  "orders"' in told and '"default"' not in told, told
+    assert 'may lack acknowledged writes:\n  "orders"\n' in told, told
 
 
 def recover_then_wipe(operator: Operator, node: int) -> None:

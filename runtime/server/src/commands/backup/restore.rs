@@ -171,7 +171,7 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), CommandError> {
     };
     let is_asked = |it: &SavedGroup| asked.is_empty() || asked.iter().any(|name| it.is_named(name));
     let is_meant =
-        |it: &SavedGroup| done.restored.contains(&it.title) || is_renamed && is_asked(it);
+        |it: &SavedGroup| if is_renamed { is_asked(it) } else { done.restored.contains(&it.title) };
     print(&format!("{}\n{}", summary(&done.backup), unconfirmed(&done.backup.manifest, is_meant)))?;
     done.warnings.iter().try_for_each(|warning| print(&format!("warning: {warning}\n")))?;
     let is_of_kafka =
