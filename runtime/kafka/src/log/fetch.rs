@@ -74,9 +74,9 @@ pub struct Fetched {
     pub memory: Option<OwnedSemaphorePermit>,
     /// Its first batch, if the response has only a placeholder for that.
     pub large: Option<LargeBatch>,
-    /// Limits count aborted batches too, as in Kafka.
+    /// What counts for the request's limits: aborted batches too, as in Kafka, but no emptied batch that comes alone.
     bytes: usize,
-    withheld_bytes: usize,
+    sent_bytes: usize,
     /// It has an error, or more records are there already.
     is_urgent: bool,
 }
@@ -114,7 +114,7 @@ impl Logs {
             fetched = self.gather((caller, ahead), version, &request, None).await;
         }
         self.add_hints(caller, &mut fetched.response, version);
-        METERS.fetched_bytes.increment((fetched.bytes - fetched.withheld_bytes) as u64);
+        METERS.fetched_bytes.increment(fetched.sent_bytes as u64);
         fetched
     }
 
@@ -192,7 +192,9 @@ impl Logs {
         let within_limit = records.as_deref().filter(|it| it.len() <= unread.bytes_max);
         let Some(offset) = within_limit.and_then(offset_after) else { return };
         if offset < unread.known.end {
-            let (next, cluster) = (Unread { offset, ..unread }, self.cluster.clone());
+            // Unfiltered: only a fetch that meets no transaction takes it.
+            let next = Unread { offset, is_for_committed: false, ..unread };
+            let cluster = self.cluster.clone();
             let wanted = next.wanted(next.bytes_max);
             ahead.begin(wanted, &self.ahead_memory, async move {
                 let (_, records) = next.read(cluster, wanted.bytes_max, false).await.ok()?;
@@ -297,7 +299,7 @@ fn look_up(
     })
 }
 
-/// Those of `records` that are committed. None if compaction or retention has come between: the client asks again.
+/// `records` without the undecided and the aborted ones. None if compaction or retention has come between: the client asks again.
 async fn committed(
     partition: &Partition,
     (place, known): (Place, &Answer),
@@ -374,7 +376,7 @@ impl Unread {
         self.known.place.as_ref().map_or(usize::MAX, Place::bytes_left).min(self.bytes_max)
     }
 
-    /// Skips the one batch that compaction may leave without records. kafkajs would fetch that batch again and again.
+    /// Skips the one batch that compaction may leave without records, if some follow. kafkajs would stay at it.
     async fn read(
         self,
         cluster: Arc<Cluster>,
@@ -435,10 +437,10 @@ impl Unread {
 
 impl Fetched {
     fn new(response: FetchResponse) -> Self {
-        Self { response, memory: None, large: None, bytes: 0, withheld_bytes: 0, is_urgent: false }
+        Self { response, memory: None, large: None, bytes: 0, sent_bytes: 0, is_urgent: false }
     }
 
-    /// Fills the response in the request's order. Only its first batch may exceed a limit.
+    /// Fills the response in the request's order. Only its first batch may exceed a limit, or a few bytes of a marker or an emptied batch.
     async fn read(
         &mut self,
         (cluster, ahead): (&Arc<Cluster>, &Arc<ReadAhead>),
@@ -483,13 +485,16 @@ impl Fetched {
     ) {
         let answer = &mut self.response.responses[topic].partitions[partition];
         match read {
-            Ok((known, Records { bytes: records, large, withheld_bytes })) => {
+            Ok((known, records)) => {
+                // kafkajs stays at an emptied batch, and would fetch it without a pause.
+                let counts = records.offset_after_empty().is_none();
+                let Records { bytes: records, large, withheld_bytes } = records;
                 set_bounds(answer, known);
                 let end = known.end_for(answer.aborted_transactions.is_some());
                 self.large = self.large.take().or(large);
                 self.is_urgent |= self.large.is_some() || offset_after(&records) != Some(end);
-                self.bytes += records.len() + withheld_bytes;
-                self.withheld_bytes += withheld_bytes;
+                self.bytes += withheld_bytes + if counts { records.len() } else { 0 };
+                self.sent_bytes += records.len();
                 answer.records = Some(records);
             }
             Err(error) => {

@@ -312,7 +312,7 @@ impl Sabotage {
         // The seeds before it take minutes, and do not show that variant.
         let first = match self {
             Self::Service(ServiceMutation::RefusedBatchOvertaken) => 113,
-            Self::Service(ServiceMutation::FileUnconfirmed) => 16,
+            Self::Service(ServiceMutation::FileUnconfirmed) => 24,
             _ => 1,
         };
         for run in (first..=SEEDS_MAX).chain(1..first).map(|seed| Run::new(workload, seed)) {

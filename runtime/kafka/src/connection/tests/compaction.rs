@@ -71,12 +71,16 @@ async fn each_key_keeps_its_last_value_and_a_fetch_in_any_gap_gets_ahead() {
 }
 
 #[tokio::test]
-async fn a_fetch_brings_the_records_behind_an_emptied_batch() {
+async fn a_fetch_waits_for_the_records_behind_an_emptied_batch() {
     let brokers = Brokers::start(1, false, compacted).await;
     let mut client = brokers.lead(1, 0).await;
     let of = |value| keyed_batch(Codec::None, &[(1, Some(b"k"), value)]);
     assert_eq!(client.produce(-1, of(None)).await, Ok(0));
     until(async || (client.records_from(0, 1).await == (vec![], 1)).then_some(())).await;
+    let began = std::time::Instant::now();
+    client.send(&FetchRequest { min_bytes: 1, max_wait_ms: 200, ..fetch(&[0], 1 << 20) }).await;
+    assert_eq!(client.fetched().await, [Ok(vec![0])]);
+    assert!(began.elapsed().as_millis() >= 200, "a consumer that stays there would spin");
     assert_eq!(client.produce(-1, of(Some(b"v"))).await, Ok(1));
     for bytes_max in [1, 1 << 20] {
         assert_eq!(client.records_from(0, bytes_max).await, (vec![1], 2));
