@@ -46,7 +46,7 @@ pub enum Mutation {
     TombstonesAgeFromAppend,
     /// Kafka: a survivor of compaction is indexed under its own offset.
     IndexedByOwnOffset,
-    /// Kafka: compaction drops an empty batch at the log's end.
+    /// Kafka: compaction may drop the log's last record.
     LastBatchDropped,
     /// Kafka: the id of a deleted topic finds the newest topic.
     OldIdReachesNewTopic,

@@ -305,7 +305,7 @@ def follower(brokers: Brokers) -> None:
 
 
 def compaction(brokers: Brokers) -> None:
-    """Rewritten batches of each codec can be read, and an empty one takes the consumer to the end."""
+    """Rewritten batches of each codec can be read, and only the last tombstone stays."""
     if not brokers.is_polyraft:
         return  # Kafka closes no idle segment.
     config = {"cleanup.policy": "compact", "max.compaction.lag.ms": "1000", "delete.retention.ms": "0"}
@@ -316,7 +316,8 @@ def compaction(brokers: Brokers) -> None:
             producer.produce(topic, line, f"{codec}-{number % 20}")
         equal(producer.flush(WAIT_S), 0)
         last += values(50, codec)[-20:]
-    producer.produce(topic, None, "deleted")
+    for key in ("deleted", "last"):
+        producer.produce(topic, None, key)
     equal(producer.flush(WAIT_S), 0)
 
     def is_compacted() -> None:
@@ -325,7 +326,7 @@ def compaction(brokers: Brokers) -> None:
             found = []
             while not (message := reader.poll(WAIT_S)).error():
                 found.append((message.value() or b"").decode())
-            equal((found, message.offset()), (last, 50 * len(CODECS) + 1))
+            equal((found, message.offset()), ([*last, ""], 50 * len(CODECS) + 2))
 
     eventually(is_compacted)
 

@@ -30,7 +30,7 @@ impl Filter {
     /// Notes the keys of the next batches of the log.
     pub fn map(&mut self, data: &[u8], aborts: &Aborts) -> Result<(), Unreadable> {
         let Self { keys, dirty_from, checkpoint } = self;
-        for (at, header) in batches(data).filter(|(_, it)| it.last_offset() >= *dirty_from) {
+        for (at, header) in batches(data).filter(|(_, it)| it.last_offset() + 1 >= *dirty_from) {
             // Markers become ripe as tombstones do.
             checkpoint.has_tombstones |= header.is_marker();
             if header.is_marker() && !Mutation::MarkersAreKeys.is_on()
@@ -39,6 +39,8 @@ impl Filter {
                 continue;
             }
             let note = |Keyed { offset, key, is_tombstone }: Keyed<'_>| {
+                // The pass before may have spared it as its last.
+                checkpoint.has_tombstones |= is_tombstone && offset + 1 == *dirty_from;
                 if let Some(key) = key.filter(|_| offset >= *dirty_from) {
                     if offset >= checkpoint.limit || !keys.put(key, offset) {
                         return ControlFlow::Break(offset);
@@ -59,8 +61,7 @@ impl Filter {
     /// Whether [`Self::survivors`] would differ from `data`.
     pub fn changes(&self, data: &[u8], aborts: &Aborts) -> Result<bool, Unreadable> {
         for (at, header) in batches(data) {
-            let stays = self.judge(&header, &data[at..at + header.bytes], aborts)?;
-            if stays.contains(&false) || stays.is_empty() && !self.is_last(&header) {
+            if self.judge(&header, &data[at..at + header.bytes], aborts)?.contains(&false) {
                 return Ok(true);
             }
         }
@@ -73,7 +74,7 @@ impl Filter {
         for (at, header) in batches(data) {
             let batch = &data[at..at + header.bytes];
             let stays = self.judge(&header, batch, aborts)?;
-            if stays.contains(&true) || self.is_last(&header) {
+            if stays.contains(&true) {
                 match stays.contains(&false) {
                     true => records::rewrite(&header, batch, &stays, &mut out)?,
                     false => out.extend_from_slice(batch),
@@ -83,9 +84,9 @@ impl Filter {
         Ok(out)
     }
 
-    /// Such a batch stays without records too, since it may be the log's last, and takes consumers to the end.
-    fn is_last(&self, header: &BatchHeader) -> bool {
-        header.last_offset() + 1 >= self.checkpoint.limit && !Mutation::LastBatchDropped.is_on()
+    /// The last record of a pass stays, since it may be the log's last: some clients reach the end only by a record.
+    fn is_spared(&self, offset: i64) -> bool {
+        offset + i64::from(!Mutation::LastBatchDropped.is_on()) >= self.checkpoint.limit
     }
 
     /// Whether each record stays.
@@ -96,22 +97,21 @@ impl Filter {
         aborts: &Aborts,
     ) -> Result<Vec<bool>, Unreadable> {
         if header.is_marker() {
-            return Ok(vec![
-                header.base_offset >= self.checkpoint.ripe_until || self.is_last(header),
-            ]);
+            let offset = header.base_offset;
+            return Ok(vec![self.is_spared(offset) || offset >= self.checkpoint.ripe_until]);
         }
-        let is_void = aborts.has(header) && header.base_offset < self.checkpoint.limit;
+        let is_aborted = aborts.has(header);
         let mut stays = Vec::new();
         records::each_key::<()>(header, batch, |record| {
-            stays.push(!is_void && self.stays(record));
+            stays.push(self.is_spared(record.offset) || !is_aborted && self.is_needed(record));
             ControlFlow::Continue(())
         })?;
         Ok(stays)
     }
 
-    fn stays(&self, Keyed { offset, key, is_tombstone }: Keyed<'_>) -> bool {
+    fn is_needed(&self, Keyed { offset, key, is_tombstone }: Keyed<'_>) -> bool {
         let is_ripe = is_tombstone && offset < self.checkpoint.ripe_until;
         let is_latest = |key| self.keys.get(key).is_none_or(|last| last <= offset);
-        offset >= self.checkpoint.limit || !is_ripe && key.is_some_and(is_latest)
+        !is_ripe && key.is_some_and(is_latest)
     }
 }

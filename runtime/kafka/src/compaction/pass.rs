@@ -142,7 +142,7 @@ impl Pass<'_> {
         let default = || memory::part(&self.cluster.node, 16, MEMORY_BYTES_DEFAULT);
         // The rest is for the batches that are read, and for survivors until they are flushed.
         let mut filter = Filter::new(plan, memory_bytes.unwrap_or_else(default) / 4 * 3);
-        let mut offset = plan.dirty_from;
+        let mut offset = (plan.dirty_from - 1).max(self.tail.summary().start);
         while offset < filter.checkpoint.limit {
             // After retention the place is in a later segment, or there is none.
             let query = Query { offset: Some(offset), ..Query::default() };

@@ -110,7 +110,7 @@ fn survivors_keep_their_offsets_timestamps_and_codec() {
             filter.map(&batch, &Aborts::none()).unwrap();
             (filter.survivors(&batch, &Aborts::none()).unwrap(), filter.checkpoint)
         };
-        let (left, checkpoint) = survivors(5, 0, 1 << 20);
+        let (left, checkpoint) = survivors(6, 0, 1 << 20);
         let (_, header) = batches(&left).next().unwrap();
         assert_eq!((offsets(&left), checkpoint.has_tombstones), (vec![2, 3], true), "{codec:?}");
         assert_eq!(
@@ -118,23 +118,27 @@ fn survivors_keep_their_offsets_timestamps_and_codec() {
             (codec as i16, 4, 7)
         );
         assert_eq!(first_at_or_after(&left, 7, 0), Some((3, 7)));
-        assert_eq!(offsets(&survivors(5, 5, 1 << 20).0), [2], "a ripe tombstone");
+        assert_eq!(offsets(&survivors(6, 5, 1 << 20).0), [2], "a ripe tombstone");
         let (left, checkpoint) = survivors(5, 0, 0);
-        assert_eq!((offsets(&left), checkpoint.limit), (vec![0, 2, 3, 4], 2), "a map of one key");
+        assert_eq!(
+            (offsets(&left), checkpoint.limit),
+            (vec![0, 1, 2, 3, 4], 2),
+            "a map of one key"
+        );
     }
 }
 
 #[test]
-fn only_the_last_batch_of_a_pass_stays_without_records() {
-    let batch = keyed_batch(Codec::Zstd, &[(1, Some(b"a"), None)]);
-    let filter =
-        |limit| Filter::new(&Plan { limit, ripe_until: limit, ..Plan::default() }, 1 << 20);
-    let empty = filter(1).survivors(&batch, &Aborts::none()).unwrap();
-    let decoded = kafka_protocol::records::RecordBatchDecoder::decode(&mut &empty[..]).unwrap();
-    assert_eq!((empty.len(), decoded.records.len()), (61, 0));
-    assert_eq!(
-        [1, 2].map(|limit| filter(limit).changes(&empty, &Aborts::none()).unwrap()),
-        [false, true]
-    );
-    assert!(filter(2).survivors(&empty, &Aborts::none()).unwrap().is_empty());
+fn the_last_record_of_a_pass_stays_until_another_follows() {
+    let batch = keyed_batch(Codec::Zstd, &[(1, Some(b"a"), None), (1, Some(b"b"), None)]);
+    let filter = |dirty_from, limit| {
+        Filter::new(&Plan { dirty_from, limit, ripe_until: 2, ..Plan::default() }, 1 << 20)
+    };
+    let left = filter(2, 2).survivors(&batch, &Aborts::none()).unwrap();
+    assert_eq!(offsets(&left), [1]);
+    assert!(!filter(2, 2).changes(&left, &Aborts::none()).unwrap());
+    let mut later = filter(2, 3);
+    later.map(&left, &Aborts::none()).unwrap();
+    assert!(later.checkpoint.has_tombstones, "it must become ripe again");
+    assert!(later.survivors(&left, &Aborts::none()).unwrap().is_empty());
 }

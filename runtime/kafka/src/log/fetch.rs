@@ -74,7 +74,7 @@ pub struct Fetched {
     pub memory: Option<OwnedSemaphorePermit>,
     /// Its first batch, if the response has only a placeholder for that.
     pub large: Option<LargeBatch>,
-    /// What counts for the request's limits: aborted batches too, as in Kafka, but no emptied batch that comes alone.
+    /// What counts for the request's limits: aborted batches too, as in Kafka.
     bytes: usize,
     sent_bytes: usize,
     /// It has an error, or more records are there already.
@@ -376,32 +376,13 @@ impl Unread {
         self.known.place.as_ref().map_or(usize::MAX, Place::bytes_left).min(self.bytes_max)
     }
 
-    /// Skips the one batch that compaction may leave without records, if some follow. kafkajs would stay at it.
     async fn read(
         self,
         cluster: Arc<Cluster>,
         bytes_max: usize,
         at_least_one: bool,
     ) -> Result<(Answer, Records), ErrorCode> {
-        let (known, records) = self.read_segment(&cluster, bytes_max, at_least_one).await?;
-        let end = known.end_for(self.is_for_committed);
-        if let Some(offset) = records.offset_after_empty().filter(|it| *it < end) {
-            let next = Self { offset, known: Answer { place: None, ..known }, ..self };
-            let (known, later) = next.read_segment(&cluster, bytes_max, at_least_one).await?;
-            if !later.bytes.is_empty() {
-                return Ok((known, later));
-            }
-        }
-        Ok((known, records))
-    }
-
-    async fn read_segment(
-        &self,
-        cluster: &Cluster,
-        bytes_max: usize,
-        at_least_one: bool,
-    ) -> Result<(Answer, Records), ErrorCode> {
-        let Self { ref partition, offset, mut known, skips_lost, is_for_committed, .. } = *self;
+        let Self { ref partition, offset, mut known, skips_lost, is_for_committed, .. } = self;
         let is_within = |known: &Answer| {
             (known.start..known.end).contains(&offset) || known.is_end(offset, skips_lost)
         };
@@ -425,7 +406,7 @@ impl Unread {
                 }
                 Ok(records) => Ok((known, records)),
                 // Clients pass this code to the application. They retry a storage error in silence.
-                Err(ReadError::Damaged { .. }) if is_beyond_repair(cluster, partition, place) => {
+                Err(ReadError::Damaged { .. }) if is_beyond_repair(&cluster, partition, place) => {
                     Err(ErrorCode::CORRUPT_MESSAGE)
                 }
                 Err(error) => Err(code_of_read(error)),
@@ -440,7 +421,7 @@ impl Fetched {
         Self { response, memory: None, large: None, bytes: 0, sent_bytes: 0, is_urgent: false }
     }
 
-    /// Fills the response in the request's order. Only its first batch may exceed a limit, or a few bytes of a marker or an emptied batch.
+    /// Fills the response in the request's order. Only its first batch may exceed a limit, or a marker by a few bytes.
     async fn read(
         &mut self,
         (cluster, ahead): (&Arc<Cluster>, &Arc<ReadAhead>),
@@ -485,15 +466,13 @@ impl Fetched {
     ) {
         let answer = &mut self.response.responses[topic].partitions[partition];
         match read {
-            Ok((known, records)) => {
-                // kafkajs stays at an emptied batch, and would fetch it without a pause.
-                let counts = records.offset_after_empty().is_none();
-                let Records { bytes: records, large, withheld_bytes } = records;
+            Ok((known, Records { bytes: records, large, withheld_bytes })) => {
                 set_bounds(answer, known);
-                let end = known.end_for(answer.aborted_transactions.is_some());
+                let is_for_committed = answer.aborted_transactions.is_some();
+                let end = if is_for_committed { known.stable() } else { known.end };
                 self.large = self.large.take().or(large);
                 self.is_urgent |= self.large.is_some() || offset_after(&records) != Some(end);
-                self.bytes += withheld_bytes + if counts { records.len() } else { 0 };
+                self.bytes += records.len() + withheld_bytes;
                 self.sent_bytes += records.len();
                 answer.records = Some(records);
             }

@@ -71,11 +71,6 @@ impl Answer {
         self.open_from.map_or(self.end, |from| from.max(self.start))
     }
 
-    /// Where the records end that a consumer may read.
-    pub fn end_for(&self, is_for_committed: bool) -> i64 {
-        if is_for_committed { self.stable() } else { self.end }
-    }
-
     /// Whether a consumer at `offset` has read everything. If offsets jump, one that has read lost records has too.
     pub fn is_end(&self, offset: i64, skips_lost: bool) -> bool {
         offset == self.end || skips_lost && (self.end..=self.lost_until).contains(&offset)

@@ -100,12 +100,6 @@ impl Records {
         *self = Self { bytes, large: None, withheld_bytes };
     }
 
-    /// The offset after these batches, if there are some and none has a record.
-    pub fn offset_after_empty(&self) -> Option<i64> {
-        let is_empty = self.large.is_none() && batches(&self.bytes).all(|(_, it)| it.records == 0);
-        is_empty.then(|| offset_after(&self.bytes)).flatten()
-    }
-
     pub fn headers(&self) -> Vec<BatchHeader> {
         match &self.large {
             Some(large) => Vec::from_iter(large.header()),

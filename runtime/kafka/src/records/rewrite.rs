@@ -8,8 +8,8 @@ use std::ops::ControlFlow;
 
 use super::deflater::deflate;
 use super::header::{
-    ATTRIBUTES_AT, BatchHeader, CODEC_BITS, HEADER_BYTES, LENGTH_AT, MAX_TIMESTAMP_AT,
-    NO_TIMESTAMP, PREFIX_BYTES, RECORDS_AT, seal,
+    BatchHeader, HEADER_BYTES, LENGTH_AT, MAX_TIMESTAMP_AT, NO_TIMESTAMP, PREFIX_BYTES, RECORDS_AT,
+    seal,
 };
 use super::record::{RecordError, Whole, known_codec, walk_whole};
 
@@ -52,7 +52,7 @@ pub fn each_key<T>(
     Ok(walk_whole(header, &batch[HEADER_BYTES..], keyed)?)
 }
 
-/// Adds `batch` to `out` with the records for which `stays` is true. Without any, only its header is left.
+/// Adds `batch` to `out` with the records for which `stays` is true: one at least.
 pub fn rewrite(
     header: &BatchHeader,
     batch: &[u8],
@@ -60,26 +60,21 @@ pub fn rewrite(
     out: &mut Vec<u8>,
 ) -> Result<(), Unreadable> {
     let (begin, records) = (out.len(), stays.iter().filter(|it| **it).count() as i32);
-    let (mut attributes, mut max_timestamp) = (header.attributes, NO_TIMESTAMP);
+    let mut max_timestamp = NO_TIMESTAMP;
     out.extend_from_slice(&batch[..HEADER_BYTES]);
-    if records == 0 {
-        attributes &= !CODEC_BITS;
-    } else {
-        deflate(known_codec(header)?, out, |encoder| -> Result<(), Unreadable> {
-            let copy = |Whole { record, bytes, .. }: Whole<'_>| {
-                if !stays[record.index as usize] {
-                    return ControlFlow::Continue(());
-                }
-                max_timestamp = max_timestamp.max(header.timestamp_of(&record));
-                encoder.write_all(bytes).err().map_or(ControlFlow::Continue(()), ControlFlow::Break)
-            };
-            walk_whole(header, &batch[HEADER_BYTES..], copy)?.map_or(Ok(()), |it| Err(it.into()))
-        })?;
-    }
+    deflate(known_codec(header)?, out, |encoder| -> Result<(), Unreadable> {
+        let copy = |Whole { record, bytes, .. }: Whole<'_>| {
+            if !stays[record.index as usize] {
+                return ControlFlow::Continue(());
+            }
+            max_timestamp = max_timestamp.max(header.timestamp_of(&record));
+            encoder.write_all(bytes).err().map_or(ControlFlow::Continue(()), ControlFlow::Break)
+        };
+        walk_whole(header, &batch[HEADER_BYTES..], copy)?.map_or(Ok(()), |it| Err(it.into()))
+    })?;
     let written = &mut out[begin..];
     let length = (written.len() - PREFIX_BYTES) as i32;
     written[LENGTH_AT..][..4].copy_from_slice(&length.to_be_bytes());
-    written[ATTRIBUTES_AT..][..2].copy_from_slice(&attributes.to_be_bytes());
     written[MAX_TIMESTAMP_AT..][..8].copy_from_slice(&max_timestamp.to_be_bytes());
     written[RECORDS_AT..][..4].copy_from_slice(&records.to_be_bytes());
     seal(written);

@@ -54,7 +54,7 @@ async fn each_key_keeps_its_last_value_and_a_fetch_in_any_gap_gets_ahead() {
         assert_eq!(client.produce(-1, batch).await, Ok(offset.into()));
         last.insert(key, value.map(|_| i64::from(offset)));
     }
-    let expected = Vec::from_iter(last.into_values().flatten());
+    let expected = Vec::from_iter(last.into_values().flatten().chain([59]));
     until(async || client.records_until(60).await.filter(|found| *found == expected)).await;
     let mut client = brokers.lead(2, 0).await;
     for offset in 0..60 {
@@ -71,20 +71,15 @@ async fn each_key_keeps_its_last_value_and_a_fetch_in_any_gap_gets_ahead() {
 }
 
 #[tokio::test]
-async fn a_fetch_waits_for_the_records_behind_an_emptied_batch() {
+async fn a_tombstone_at_the_end_stays_until_a_record_follows() {
     let brokers = Brokers::start(1, false, compacted).await;
     let mut client = brokers.lead(1, 0).await;
-    let of = |value| keyed_batch(Codec::None, &[(1, Some(b"k"), value)]);
-    assert_eq!(client.produce(-1, of(None)).await, Ok(0));
-    until(async || (client.records_from(0, 1).await == (vec![], 1)).then_some(())).await;
-    let began = std::time::Instant::now();
-    client.send(&FetchRequest { min_bytes: 1, max_wait_ms: 200, ..fetch(&[0], 1 << 20) }).await;
-    assert_eq!(client.fetched().await, [Ok(vec![0])]);
-    assert!(began.elapsed().as_millis() >= 200, "a consumer that stays there would spin");
-    assert_eq!(client.produce(-1, of(Some(b"v"))).await, Ok(1));
-    for bytes_max in [1, 1 << 20] {
-        assert_eq!(client.records_from(0, bytes_max).await, (vec![1], 2));
-    }
+    let deletions = [(1, Some(&b"a"[..]), None), (1, Some(&b"b"[..]), None)];
+    assert_eq!(client.produce(-1, keyed_batch(Codec::None, &deletions)).await, Ok(0));
+    until(async || client.records_until(2).await.filter(|found| *found == [1])).await;
+    let value = keyed_batch(Codec::None, &[(1, Some(b"c"), Some(b"v"))]);
+    assert_eq!(client.produce(-1, value).await, Ok(2));
+    until(async || client.records_until(3).await.filter(|found| *found == [2])).await;
 }
 
 #[tokio::test]

@@ -167,12 +167,12 @@ impl Compaction {
         write(shared.clone(), self.history.clone(), id, || Instant::now() >= until).await;
     }
 
-    /// In the end the log has the last value of each key, and nothing else. If its time is a month ahead, only later records make it age.
+    /// In the end the log has the last value of each key, its last record, and nothing else. If its time is a month ahead, only later records make it age.
     async fn await_compacted(&self) {
         let shared = &self.kafka.shared;
         let mut reader = Reader::new(shared, &self.history);
         let (live, end) = (self.history.borrow().live_offsets(), self.history.borrow().end());
-        let is_compacted = |offset: &i64| *offset >= end || live.binary_search(offset).is_ok();
+        let is_compacted = |offset: &i64| *offset + 1 >= end || live.binary_search(offset).is_ok();
         while !reader.read_all(None).await.iter().all(is_compacted) {
             self.history.borrow().check();
             if self.history.borrow().clocks_jumped.is_some() {
@@ -333,6 +333,7 @@ impl Reader {
             let end = history.without_jump(end);
             assert!(end > position, "a batch that ends at {end} follows {position}");
             let mut batch = RecordBatchDecoder::decode(&mut data).expect("a valid batch");
+            assert!(!batch.records.is_empty(), "some clients cannot pass the batch before {end}");
             batch.records.iter_mut().for_each(|it| it.offset = history.without_jump(it.offset));
             let asked = position;
             for fetched in batch.records.into_iter().filter(|it| it.offset >= asked) {
