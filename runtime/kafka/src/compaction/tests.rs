@@ -115,7 +115,7 @@ fn survivors_keep_their_offsets_timestamps_and_codec() {
         assert_eq!((offsets(&left), checkpoint.has_tombstones), (vec![2, 3], true), "{codec:?}");
         assert_eq!(
             (header.attributes, header.last_offset(), header.max_timestamp),
-            (codec as i16, 4, 7)
+            (codec as i16, 3, 7)
         );
         assert_eq!(first_at_or_after(&left, 7, 0), Some((3, 7)));
         assert_eq!(offsets(&survivors(6, 5, 1 << 20).0), [2], "a ripe tombstone");

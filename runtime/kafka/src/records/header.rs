@@ -23,6 +23,7 @@ pub(super) const LENGTH_AT: usize = 8;
 pub(super) const MAGIC_AT: usize = 16;
 pub(super) const CRC_AT: usize = 17;
 pub(super) const ATTRIBUTES_AT: usize = 21;
+pub(super) const LAST_DELTA_AT: usize = 23;
 pub(super) const MAX_TIMESTAMP_AT: usize = 35;
 pub(super) const RECORDS_AT: usize = 57;
 
@@ -76,7 +77,7 @@ impl BatchHeader {
             bytes: PREFIX_BYTES + length,
             leader_epoch: i32::from_be_bytes(field(batch, 12)?),
             attributes: i16::from_be_bytes(field(batch, ATTRIBUTES_AT)?),
-            last_offset_delta: i32::from_be_bytes(field(batch, 23)?),
+            last_offset_delta: i32::from_be_bytes(field(batch, LAST_DELTA_AT)?),
             first_timestamp: i64::from_be_bytes(field(batch, 27)?),
             max_timestamp: i64::from_be_bytes(field(batch, MAX_TIMESTAMP_AT)?),
             producer_id: i64::from_be_bytes(field(batch, 43)?),

@@ -1,15 +1,15 @@
 //! Reads the keys of a stored batch, and writes the batch again without some of its records.
 //!
-//! Promise: a record that stays has the same bytes, offset and timestamp. The batch keeps its base offset, its last offset, its
-//! producer's fields and its codec. Memory is one inflated record beside the result.
+//! Promise: a record that stays has the same bytes, offset and timestamp. The batch keeps its base offset, its producer's fields
+//! and its codec, and ends with its last record. Memory is one inflated record beside the result.
 
 use std::io;
 use std::ops::ControlFlow;
 
 use super::deflater::deflate;
 use super::header::{
-    BatchHeader, HEADER_BYTES, LENGTH_AT, MAX_TIMESTAMP_AT, NO_TIMESTAMP, PREFIX_BYTES, RECORDS_AT,
-    seal,
+    BatchHeader, HEADER_BYTES, LAST_DELTA_AT, LENGTH_AT, MAX_TIMESTAMP_AT, NO_TIMESTAMP,
+    PREFIX_BYTES, RECORDS_AT, seal,
 };
 use super::record::{RecordError, Whole, known_codec, walk_whole};
 
@@ -60,13 +60,14 @@ pub fn rewrite(
     out: &mut Vec<u8>,
 ) -> Result<(), Unreadable> {
     let (begin, records) = (out.len(), stays.iter().filter(|it| **it).count() as i32);
-    let mut max_timestamp = NO_TIMESTAMP;
+    let (mut last_delta, mut max_timestamp) = (0, NO_TIMESTAMP);
     out.extend_from_slice(&batch[..HEADER_BYTES]);
     deflate(known_codec(header)?, out, |encoder| -> Result<(), Unreadable> {
         let copy = |Whole { record, bytes, .. }: Whole<'_>| {
             if !stays[record.index as usize] {
                 return ControlFlow::Continue(());
             }
+            last_delta = record.offset_delta;
             max_timestamp = max_timestamp.max(header.timestamp_of(&record));
             encoder.write_all(bytes).err().map_or(ControlFlow::Continue(()), ControlFlow::Break)
         };
@@ -75,6 +76,7 @@ pub fn rewrite(
     let written = &mut out[begin..];
     let length = (written.len() - PREFIX_BYTES) as i32;
     written[LENGTH_AT..][..4].copy_from_slice(&length.to_be_bytes());
+    written[LAST_DELTA_AT..][..4].copy_from_slice(&i32::to_be_bytes(last_delta));
     written[MAX_TIMESTAMP_AT..][..8].copy_from_slice(&max_timestamp.to_be_bytes());
     written[RECORDS_AT..][..4].copy_from_slice(&records.to_be_bytes());
     seal(written);

@@ -333,7 +333,6 @@ impl Reader {
             let end = history.without_jump(end);
             assert!(end > position, "a batch that ends at {end} follows {position}");
             let mut batch = RecordBatchDecoder::decode(&mut data).expect("a valid batch");
-            assert!(!batch.records.is_empty(), "some clients cannot pass the batch before {end}");
             batch.records.iter_mut().for_each(|it| it.offset = history.without_jump(it.offset));
             let asked = position;
             for fetched in batch.records.into_iter().filter(|it| it.offset >= asked) {
@@ -344,8 +343,7 @@ impl Reader {
                 found.push(fetched.offset);
                 position = fetched.offset + 1;
             }
-            history.missed(position..end);
-            position = end;
+            assert_eq!(position, end, "some clients stay at a batch that ends with no record");
         }
         position
     }

@@ -100,7 +100,7 @@ impl History {
         (record.key, record.is_tombstone)
     }
 
-    pub fn missed(&mut self, gap: Range<i64>) {
+    fn missed(&mut self, gap: Range<i64>) {
         for record in &mut self.records[gap.start as usize..gap.end as usize] {
             record.first_missed.get_or_insert_with(Instant::now);
         }
